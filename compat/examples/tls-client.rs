@@ -11,7 +11,9 @@ use tikv_client::{Config, RawClient, TransactionClient};
 async fn main() -> Result<()> {
     let schedulers: Vec<_> = var("PD_ADDRS")?.split(',').map(str::to_owned).collect();
     let plain = Config::default().with_timeout(Duration::from_secs(10));
-    let (ca, cert, key) = (var("KIVA_CA_PATH")?, var("KIVA_CERT_PATH")?, var("KIVA_KEY_PATH")?);
+    let ca = var("KIVA_CA_PATH")?;
+    let cert = var("KIVA_CERT_PATH")?;
+    let key = var("KIVA_KEY_PATH")?;
     let secure = plain.clone().with_security(ca, cert, key);
     let value = vec![7; 1 << 20];
 

@@ -126,7 +126,8 @@ async fn change(txn: &mut Transaction, number: usize, from: usize, to: usize) ->
         let value = String::from_utf8(value.expect("an account")).expect("numbers");
         Ok::<_, Error>(Account::read(&value))
     };
-    let (mut payer, mut payee) = (read(from).await?, read(to).await?);
+    let mut payer = read(from).await?;
+    let mut payee = read(to).await?;
     let amount = payer.balance.min(1 + number as u64);
     payer.balance -= amount;
     payer.transfers[number] += 1;
@@ -216,7 +217,8 @@ impl Bank {
 
     /// Waits until every client has made progress.
     fn await_progress(&self, ctl: &Ctl) {
-        let (before, began) = (self.acknowledged(), Instant::now());
+        let before = self.acknowledged();
+        let began = Instant::now();
         loop {
             self.audit_by_ctl(ctl);
             let now = self.acknowledged();
@@ -266,7 +268,8 @@ fn move_leader(ctl: &Ctl, account: usize) {
     retry("move a leader", || {
         let (region, now) = region_with_stores(ctl, account)?;
         if now[0] == stores[0] {
-            let (region, store) = (region.to_string(), now[1].to_string());
+            let region = region.to_string();
+            let store = now[1].to_string();
             ctl.run(&["region", "transfer-leader", &region, &store])?;
         }
         anyhow::ensure!(
@@ -280,8 +283,8 @@ fn move_leader(ctl: &Ctl, account: usize) {
 /// Merges the region of an account with the adjacent region of another one.
 fn merge_regions(ctl: &Ctl, account: usize, other: usize) {
     retry("merge", || {
-        let (region, target) =
-            (region_with_stores(ctl, account)?.0, region_with_stores(ctl, other)?.0);
+        let region = region_with_stores(ctl, account)?.0;
+        let target = region_with_stores(ctl, other)?.0;
         match region == target {
             true => Ok(Vec::new()),
             false => ctl.run(&["region", "merge", &region.to_string(), &target.to_string()]),
@@ -325,7 +328,8 @@ async fn the_total_is_constant_while_stores_fail() {
     for number in 0..CLIENTS {
         clients.push(tokio::spawn(bank.clone().serve(connect(&cluster).await, number)));
     }
-    let (auditor, reader) = (bank.clone(), connect(&cluster).await);
+    let auditor = bank.clone();
+    let reader = connect(&cluster).await;
     let audits = tokio::spawn(async move {
         let mut audits = 0;
         while !auditor.is_closed.load(Ordering::SeqCst) {

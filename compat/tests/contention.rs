@@ -26,7 +26,8 @@ async fn a_counter_counts_every_commit(cluster: &Cluster) {
     let conflicts = Arc::new(AtomicU64::new(0));
     let mut tasks = Vec::new();
     for _ in 0..CLIENTS {
-        let (client, conflicts) = (client.clone(), conflicts.clone());
+        let client = client.clone();
+        let conflicts = conflicts.clone();
         tasks.push(tokio::spawn(async move {
             let mut committed = 0;
             while committed < INCREMENTS {
@@ -64,7 +65,8 @@ async fn the_total_is_constant_in_every_snapshot(cluster: &Cluster) {
     let done = Arc::new(AtomicU64::new(0));
     let mut workers = Vec::new();
     for worker in 0..8u64 {
-        let (client, done) = (client.clone(), done.clone());
+        let client = client.clone();
+        let done = done.clone();
         workers.push(tokio::spawn(async move {
             // A linear congruential generator is random enough to choose accounts, and
             // reproducible.
@@ -86,7 +88,8 @@ async fn the_total_is_constant_in_every_snapshot(cluster: &Cluster) {
     let writing = Arc::new(AtomicBool::new(true));
     let mut readers = Vec::new();
     for reader in 0..2 {
-        let (client, writing) = (cluster.txn().await, writing.clone());
+        let client = cluster.txn().await;
+        let writing = writing.clone();
         readers.push(tokio::spawn(async move {
             let mut reads = 0;
             loop {

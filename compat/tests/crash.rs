@@ -257,11 +257,13 @@ async fn a_status_check_and_a_commit_agree_on_the_outcome(cluster: &Cluster) {
     const TRANSACTIONS: usize = 250;
     let scenario = FailScenario::setup();
     let cleaner = cluster.txn().await;
-    let (committed, refused) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let committed = Arc::new(AtomicU64::new(0));
+    let refused = Arc::new(AtomicU64::new(0));
     let mut workers = Vec::new();
     for worker in 0..WORKERS {
         let client = cluster.txn().await;
-        let (committed, refused) = (committed.clone(), refused.clone());
+        let committed = committed.clone();
+        let refused = refused.clone();
         workers.push(tokio::spawn(async move {
             for transaction in 0..TRANSACTIONS {
                 // Two keys, so that the primary decides for a secondary.
@@ -318,7 +320,8 @@ async fn all_locks_of_crashed_clients_are_resolved(cluster: &Cluster) {
             .enable_all()
             .build()
             .unwrap();
-        let (schedulers, config) = (cluster.schedulers(), cluster.config());
+        let schedulers = cluster.schedulers();
+        let config = cluster.config();
         let (sender, mut transfers) = tokio::sync::mpsc::unbounded_channel();
         runtime.spawn(async move {
             let client = connect(schedulers, config).await;

@@ -229,7 +229,8 @@ async fn a_scan_never_sees_half_of_a_put(cluster: &Cluster) {
     let mut scanned = 0;
     while scanned == 0 || writers.iter().any(|writer| !writer.is_finished()) {
         for writer in 0..WRITERS {
-            let (start, end) = (key(writer * 1_000), key(writer * 1_000 + WIDTH));
+            let start = key(writer * 1_000);
+            let end = key(writer * 1_000 + WIDTH);
             let page = plain(client.scan(start..end, 100).await.unwrap());
             assert!(page.is_empty() || page.len() == WIDTH, "half of a batch: {page:?}");
             assert!(page.iter().all(|(_, value)| *value == page[0].1), "two batches: {page:?}");

@@ -388,7 +388,8 @@ async fn async_commit_and_1pc_timestamps_agree_with_reads() {
 /// Raw and transactional keys are separate, including long values, and deletions of one client do
 /// not affect the other.
 async fn raw_and_transactional_keys_are_separate(cluster: &Cluster) {
-    let (raw, txn) = (cluster.raw().await, cluster.txn().await);
+    let raw = cluster.raw().await;
+    let txn = cluster.txn().await;
     raw.put(key(1), value(1)).await.unwrap();
     let long = vec![2; 1_000];
     commit(&txn, [(key(1), value(2)), (key(2), long.clone())]).await;

@@ -97,7 +97,8 @@ fn client(service: &Service, code: &mut String) {
         module = module(name)
     );
     for method in &service.methods {
-        let (request, response) = (&method.input_type, &method.output_type);
+        let request = &method.input_type;
+        let response = &method.output_type;
         let (request, into) = if method.client_streaming {
             (
                 format!("tonic::IntoStreamingRequest<Message = super::{request}>"),
@@ -144,8 +145,8 @@ fn server(service: &Service, code: &mut String) {
     service.comments.append_with_indent(0, code);
     *code += &format!("pub trait {name}: Send + Sync + 'static {{\n");
     for method in &service.methods {
-        let (mut request, mut response) =
-            (format!("super::{}", method.input_type), format!("super::{}", method.output_type));
+        let mut request = format!("super::{}", method.input_type);
+        let mut response = format!("super::{}", method.output_type);
         if method.client_streaming {
             request = format!("Streaming<{request}>");
         }

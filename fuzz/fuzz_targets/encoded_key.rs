@@ -17,8 +17,10 @@ fuzz_target!(|data: (&[u8], &[u8], u64)| {
         assert_eq!(key.encode(), stored, "a key has one encoding");
     }
 
-    let (a, b) = (Key(Bytes::copy_from_slice(left)), Key(Bytes::copy_from_slice(right)));
-    let (encoded_a, encoded_b) = (a.encode(), b.encode());
+    let a = Key(Bytes::copy_from_slice(left));
+    let b = Key(Bytes::copy_from_slice(right));
+    let encoded_a = a.encode();
+    let encoded_b = b.encode();
     assert_eq!(a.cmp(&b), encoded_a.cmp(&encoded_b), "encoded keys sort like keys");
     assert_eq!(encoded_a.decode().as_ref(), Ok(&a), "a key survives a round trip");
 

@@ -33,8 +33,11 @@ const SIMULATOR_TESTS: &str = "test --locked --profile=sim -p kiva-testkit --fea
 /// Seeds of the main workload; the others get a share.
 const SEEDS: &str = "50";
 
-/// Environment variable that gives a slow test program an hour.
-pub(crate) const SLOW_TEST_TIMEOUT: (&str, &str) = ("KIVA_TEST_TIMEOUT_S", "3600");
+/// Environment variable with the time limit of a test program, in seconds.
+pub(crate) const TEST_TIMEOUT: &str = "KIVA_TEST_TIMEOUT_S";
+
+/// Setting that gives a slow test program an hour.
+pub(crate) const SLOW_TEST_TIMEOUT: (&str, &str) = (TEST_TIMEOUT, "3600");
 
 /// Environment variable with the seed of all property tests.
 const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";

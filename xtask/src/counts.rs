@@ -91,8 +91,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = plan.binary.or_built(root)?;
     let counted = |folder: &Path| count(root, &binary, folder);
     let rows = servers::in_folder(&std::env::temp_dir(), "counts", counted)?;
-    let test =
-        ["test", "--package", "kiva-raftstore", "--locked", "--test", "stores", "message_count::"];
+    let test = ["test", "--locked", "--test", "stores", "message_count::"];
     let passed = ci::cargo(root, &[&test[..], &["--", "--nocapture"]].concat(), &[])?;
     println!("\n{:<52}{:>10}{:>10}  ", "count", "is", "at most");
     for row in rows.iter() {
@@ -217,7 +216,8 @@ fn difference(program: &Path, arguments: &[&str], each: u64, folder: &Path) -> R
         ensure!(status.success(), "{} under callgrind: {status}", program.display());
         cost(&fs::read_to_string(&out)?)
     };
-    let (once, twice) = (of(repeats)?, of(2 * repeats)?);
+    let once = of(repeats)?;
+    let twice = of(2 * repeats)?;
     let per_one =
         |once: u64, twice: u64| twice.saturating_sub(once) as f64 / (repeats * each) as f64;
     Ok((
@@ -318,7 +318,8 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let figure = |of: Option<f64>| of.map_or("-".to_owned(), figure);
         let word = if self.is_missed() { "MISSED" } else { &self.note };
-        let (count, target) = (figure(self.count), figure(self.target));
+        let count = figure(self.count);
+        let target = figure(self.target);
         let line = format!("{:<52}{count:>10}{target:>10}  {word}", self.what);
         f.write_str(line.trim_end())
     }

@@ -1,14 +1,16 @@
 //! Unavailability after faults of stores and of whole hosts, as a table.
 //!
 //! The rounds are played by a test of `cli`, `tests/failover`, which describes them; its short form
-//! runs with all other tests. This task builds the binary and plays the long form against it.
+//! runs in `cargo xtask ci`. This task builds the binary and plays the long form against it.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::{ci, compat, dist};
+
+/// Time limit for one round of all faults, in seconds.
+const ROUND_TIME_MAX_S: u64 = 3600;
 
 #[derive(clap::Parser)]
 pub(crate) struct Plan {
@@ -48,17 +50,15 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     if plan.client != "ours" {
         clients.push(compat::client(root)?.display().to_string());
     }
-    let test = ["test", "--package", "kiva-cli", "--locked", "--test", "failover", "--"];
-    let status = Command::new(ci::cargo_path())
-        .args(test)
-        .args(["--ignored", "--nocapture"])
-        .current_dir(root)
-        .env("KIVA_BIN", binary)
-        .env("KIVA_FAILOVER_ROUNDS", plan.rounds.to_string())
-        .env("KIVA_FAILOVER_FAULTS", &plan.faults)
-        .env("KIVA_FAILOVER_CLIENTS", clients.join(","))
-        .env("KIVA_FAILOVER_CLIENT_TIMEOUT_MS", plan.timeout_ms.to_string())
-        .status()
-        .context("cargo could not be started")?;
-    Ok(status.success())
+    let time_limit_s = u64::from(plan.rounds) * ROUND_TIME_MAX_S;
+    let environment = [
+        ("KIVA_BIN", &*binary.display().to_string()),
+        ("KIVA_FAILOVER_ROUNDS", &plan.rounds.to_string()),
+        ("KIVA_FAILOVER_FAULTS", &plan.faults),
+        ("KIVA_FAILOVER_CLIENTS", &clients.join(",")),
+        ("KIVA_FAILOVER_CLIENT_TIMEOUT_MS", &plan.timeout_ms.to_string()),
+        (ci::TEST_TIMEOUT, &time_limit_s.to_string()),
+    ];
+    let test = ["test", "--locked", "--test", "failover", "--", "--ignored", "--nocapture"];
+    ci::cargo(root, &test, &environment)
 }

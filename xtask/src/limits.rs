@@ -4,9 +4,8 @@
 //! The cases are played by a test of `cli`, `tests/cli/limits.rs`, which describes them.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::{ci, dist};
 
@@ -22,13 +21,12 @@ pub(crate) struct Plan {
 /// Builds the binary and lets the test print its table; false when a case has failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = plan.binary.or_built(root)?;
-    let status = Command::new(ci::cargo_path())
-        .args(["test", "--package", "kiva-cli", "--locked", "--test", "cli", "--"])
-        .args(["--ignored", "--nocapture", "--exact", "limits::table"])
-        .current_dir(root)
-        .env("KIVA_BIN", binary)
-        .env("KIVA_LIMITS_ONLY", &plan.only)
-        .status()
-        .context("cargo could not be started")?;
-    Ok(status.success())
+    let environment = [
+        ("KIVA_BIN", &*binary.display().to_string()),
+        ("KIVA_LIMITS_ONLY", &plan.only),
+        ci::SLOW_TEST_TIMEOUT,
+    ];
+    let test = ["test", "--locked", "--test", "cli", "--"];
+    let filter = ["--ignored", "--nocapture", "--exact", "limits::table"];
+    ci::cargo(root, &[&test[..], &filter].concat(), &environment)
 }

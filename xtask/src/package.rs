@@ -117,7 +117,8 @@ struct Packer<'a> {
 impl Packer<'_> {
     /// Builds the Debian package, and returns its name.
     fn debian(&self) -> Result<String> {
-        let (tree, architecture) = (self.stage.join("debian"), self.platform.processor.1);
+        let tree = self.stage.join("debian");
+        let architecture = self.platform.processor.1;
         self.copy_documents(&tree.join("usr/share/doc/kiva"))?;
         copy(&self.stage.join("kiva"), &tree.join("usr/bin/kiva"))?;
         for (source, place) in DEBIAN_FILES {

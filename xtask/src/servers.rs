@@ -128,7 +128,8 @@ pub(crate) fn in_folder<T>(
 
 /// Returns the body of the response to a `GET`.
 pub(crate) fn http_get(address: &str, path: &str) -> Result<String> {
-    let (mut socket, mut response) = (TcpStream::connect(address)?, String::new());
+    let mut socket = TcpStream::connect(address)?;
+    let mut response = String::new();
     write!(socket, "GET {path} HTTP/1.0\r\n\r\n")?;
     socket.read_to_string(&mut response)?;
     Ok(response.split_once("\r\n\r\n").context("no HTTP response")?.1.to_owned())

@@ -13,11 +13,13 @@
 //! | [`features`] | `cargo test` reuses the build of `cargo run` |
 //! | [`absences`] | calls and types that may appear in certain modules only |
 //! | [`layout`] | width, size, names, module docs, notes to ourselves |
+//! | [`bindings`] | one binding per `let` |
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
 
 mod absences;
+mod bindings;
 mod commands;
 mod documents;
 mod features;
@@ -62,12 +64,13 @@ impl fmt::Display for Finding {
 /// A rule: returns its findings in a repository.
 type Rule = fn(&Repo) -> Vec<Finding>;
 
-const RULES: [Rule; 8] = [
+const RULES: [Rule; 9] = [
     layers::check,
     modules::check,
     manifests::check,
     absences::check,
     layout::check,
+    bindings::check,
     reach::check,
     documents::check,
     commands::check,

@@ -284,7 +284,8 @@ fn run_target(
         return begin(&skips, &only);
     }
     skips.push(CROWDING);
-    let (first, last) = (begin(&skips, &[])?, begin(&[], &[CROWDING])?);
+    let first = begin(&skips, &[])?;
+    let last = begin(&[], &[CROWDING])?;
     Ok(Counts { passed: first.passed + last.passed, failed: first.failed + last.failed })
 }
 

@@ -271,7 +271,8 @@ mod tests {
 
     #[test]
     fn the_part_of_a_user_names_nobody_else() {
-        let (ann, root) = (enabled().part_of("ann"), enabled().part_of("root"));
+        let ann = enabled().part_of("ann");
+        let root = enabled().part_of("root");
         assert!(ann.users.keys().eq(["ann"]) && ann.roles.keys().eq(["billing"]));
         assert!(root.users.keys().eq(["root"]) && root.roles.is_empty());
     }

@@ -150,7 +150,8 @@ mod tests {
                 part => has(key, part),
             };
             let rights = UserRights::of(grants.iter());
-            let (first, last) = (bound(start), bound(end));
+            let first = bound(start);
+            let last = bound(end);
             prop_assert_eq!(rights.allows_key(KeyMode::Txn, wanted, &first), is_granted(start));
             let mut keys = (start..if end == 0 { KEYS } else { end }).chain([start]);
             let all = keys.all(is_granted);

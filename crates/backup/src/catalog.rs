@@ -123,7 +123,8 @@ impl BackupLocation {
 }
 
 fn describe_series(latest: &BackupSummary) -> String {
-    let (series, cluster) = (latest.series.escape_debug(), latest.cluster_id);
+    let series = latest.series.escape_debug();
+    let cluster = latest.cluster_id;
     let part = if latest.is_partial { "some keys of " } else { "" };
     format!("series {series} has {part}cluster {cluster} up to {}", latest.name())
 }
@@ -199,7 +200,8 @@ impl BackupCatalog {
         &'a self,
         last: &'a BackupSummary,
     ) -> Result<Vec<&'a BackupSummary>, BackupError> {
-        let (mut chain, mut oldest) = (vec![last], last);
+        let mut chain = vec![last];
+        let mut oldest = last;
         while let Some(base) = oldest.base() {
             let missing = || match self.damaged.get(&base) {
                 Some(error) => error.clone(),
@@ -229,7 +231,8 @@ impl BackupCatalog {
             (None, Some(at)) => self.latest_until(at, None)?,
             _ => self.find(name)?,
         };
-        let (backup, start) = (last.name(), Timestamp(last.timestamp));
+        let backup = last.name();
+        let start = Timestamp(last.timestamp);
         let target = match (name, at) {
             (_, Some(at)) if at < start => return Err(BackupError::TooEarly { at, backup }),
             (_, Some(at)) => at,
@@ -261,7 +264,8 @@ impl BackupCatalog {
     pub fn log_spans(&self) -> Vec<LogSpan> {
         let mut spans: Vec<LogSpan> = Vec::new();
         for backup in &self.backups {
-            let (series, first) = (backup.series.clone(), Timestamp(backup.timestamp));
+            let series = backup.series.clone();
+            let first = Timestamp(backup.timestamp);
             if !spans.iter().any(|span| span.series == series && first <= span.last)
                 && let Some(last) = self.log_after(&series, first).last().map(|it| it.until)
             {
@@ -280,13 +284,15 @@ impl BackupCatalog {
     /// crash, or if two processes have written the log.
     fn log_after(&self, series: &str, start: Timestamp) -> Vec<CommitWindow> {
         let mut rest = self.segments.get(series).map_or(&[][..], Vec::as_slice);
-        let (mut chosen, mut reached) = (Vec::new(), start);
+        let mut chosen = Vec::new();
+        let mut reached = start;
         loop {
             let (begun, later) = rest.split_at(rest.partition_point(|it| it.after <= reached));
             match begun.iter().max_by_key(|segment| segment.until) {
                 Some(longest) if longest.until > reached => {
                     chosen.push(*longest);
-                    (reached, rest) = (longest.until, later);
+                    reached = longest.until;
+                    rest = later;
                 }
                 _ => return chosen,
             }

@@ -49,7 +49,8 @@ impl CopiedFiles {
     pub(crate) fn missing(&self, set: usize, range: &KeyRange) -> Vec<KeyRange> {
         let files = &self.manifest.borrow().data[set].files;
         let files = &files[files.partition_point(|file| file.range.end() <= range.start())..];
-        let (mut missing, mut start) = (Vec::new(), range.start());
+        let mut missing = Vec::new();
+        let mut start = range.start();
         for file in files.iter().take_while(|file| file.range.overlaps(range)) {
             if start < file.range.start() {
                 missing.extend(KeyRange::new(start.clone(), file.range.start().clone()));

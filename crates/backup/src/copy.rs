@@ -48,7 +48,8 @@ impl BackupJob<'_> {
             }
         }
         let start = order.checkpoint.clone().unwrap_or_else(|| {
-            let (summary, scope) = (self.empty_summary(order), order.scope.clone());
+            let summary = self.empty_summary(order);
+            let scope = order.scope.clone();
             BackupManifest {
                 summary,
                 scope,
@@ -57,7 +58,8 @@ impl BackupJob<'_> {
                 metadata: Default::default(),
             }
         });
-        let (folder, has_journal) = (start.summary.name(), journals.iter().any(Option::is_some));
+        let folder = start.summary.name();
+        let has_journal = journals.iter().any(Option::is_some);
         let copied = self.copy_sets(order, start, &sets, has_journal).await?;
         for (position, (set, ended)) in sets.iter().zip(journals).enumerate() {
             let changed = self.copy_changed_ranges(&folder, set, window, ended.unwrap_or_default());
@@ -105,7 +107,8 @@ impl BackupJob<'_> {
         let folder = start.summary.name();
         let is_raw_done = order.raw.is_none() && start.summary.raw_timestamp.is_some();
         self.progress.begin_transfer("copying", self.bytes_left(&start).await);
-        let (copied, mut tasks) = (CopiedFiles::new(start, sets), Vec::new());
+        let copied = CopiedFiles::new(start, sets);
+        let mut tasks = Vec::new();
         for ScanTask { set, client, range } in self.scan_tasks(sets, parts_max).await? {
             if sets[set].kind == DataKind::Txn || !is_raw_done {
                 let task = |range| ScanTask { set, client: client.clone(), range };
@@ -113,9 +116,11 @@ impl BackupJob<'_> {
             }
         }
         let copy_task = async |task: &ScanTask| {
-            let (set, mut writer) = (&sets[task.set], DataFileWriter::new(self.location, &folder));
+            let set = &sets[task.set];
+            let mut writer = DataFileWriter::new(self.location, &folder);
             if has_changes(set) {
-                let (after, until) = (order.unchanged_until, order.window.until);
+                let after = order.unchanged_until;
+                let until = order.window.until;
                 let scan = task.client.scan_changes(task.range.clone(), after, until);
                 let scan = if has_journal { scan.without_import_check() } else { scan };
                 self.copy_changes(
@@ -249,7 +254,8 @@ struct ChangeEncoder {
 impl ChangeEncoder {
     /// Adds a version, and returns the record that is complete now.
     fn push(&mut self, version: KeyVersion) -> Option<BackupRecord> {
-        let (key, commit_ts) = (version.key.0, version.commit_ts);
+        let key = version.key.0;
+        let commit_ts = version.commit_ts;
         let replaced = version.old_value.map(|old| pair_hash(&key, &old));
         let same_key = self.newer.as_mut().filter(|newer| newer.key == key);
         let superseded_ts = match same_key.and_then(|newer| newer.change.as_mut()) {

@@ -222,7 +222,8 @@ impl BackupJob<'_> {
     /// have left, and the log from the status page. Needs no key, and none of the files.
     pub async fn release(&self) -> Result<(), BackupError> {
         let catalog = self.location.catalog().await?;
-        let (backup, log) = (self.record(BACKUPS).await, self.record(LOGS).await);
+        let backup = self.record(BACKUPS).await;
+        let log = self.record(LOGS).await;
         let own = catalog.backups.iter().filter(|backup| backup.cluster_id == self.cluster_id);
         let recorded = backup.iter().chain(&log).map(|record| &record.series);
         let series = BTreeSet::from_iter(own.map(|backup| &backup.series).chain(recorded));

@@ -72,7 +72,8 @@ impl<'a> DataFileWriter<'a> {
         let (start, end) = std::mem::take(&mut self.bounds);
         let range = KeyRange::new(start, end)
             .ok_or_else(|| BackupError::Refused("a store returned unsorted keys".to_owned()))?;
-        let (plain, key) = (std::mem::take(&mut self.buffer), self.location.key().cloned());
+        let plain = std::mem::take(&mut self.buffer);
+        let key = self.location.key().cloned();
         let plain_size = plain.len() as u64;
         let (file, sha256) = offload(move || {
             let file = encode(&plain, key.as_ref());
@@ -82,7 +83,8 @@ impl<'a> DataFileWriter<'a> {
         .await;
         // Random, so that two runs for the same moment never overwrite each other's files.
         let name = format!("{}.data", hex::encode(runtime::random::<8>()));
-        let (size, records) = (file.len() as u64, std::mem::take(&mut self.records));
+        let size = file.len() as u64;
+        let records = std::mem::take(&mut self.records);
         self.location.put(&format!("{}/{name}", self.folder), file).await?;
         self.files.push(DataFile { name, size, sha256, records, plain_size, range });
         Ok(())
@@ -98,7 +100,8 @@ impl BackupLocation {
     ) -> Result<RecordIter, BackupError> {
         let path = format!("{folder}/{}", entry.name);
         let file = self.get(&path, FILE_BYTES_MAX).await?;
-        let (entry, key) = (entry.clone(), self.key().cloned());
+        let entry = entry.clone();
+        let key = self.key().cloned();
         let records = offload(move || decode(&file, &entry, key.as_ref())).await;
         records.map_err(|reason| BackupError::Damaged { file: path, reason })
     }
@@ -146,7 +149,8 @@ fn decode(
         return Err(malformed);
     }
     let plain = Bytes::from(lz4_flex::decompress(block, size).map_err(|_| malformed)?);
-    let (mut rest, mut records) = (plain.clone(), 0);
+    let mut rest = plain.clone();
+    let mut records = 0;
     while !rest.is_empty() {
         let record = BackupRecord::decode(&mut rest);
         record.filter(|record| entry.range.contains(&record.key)).ok_or(malformed)?;

@@ -135,7 +135,8 @@ impl LogBackup<'_> {
             if window.until <= self.checkpoint {
                 return Err(BackupError::Future(self.checkpoint));
             }
-            let (kind, scope) = (BackupKind::Log, &self.scope);
+            let kind = BackupKind::Log;
+            let scope = &self.scope;
             let order = CopyOrder {
                 kind,
                 scope,
@@ -144,7 +145,8 @@ impl LogBackup<'_> {
                 raw: None,
                 checkpoint: None,
             };
-            let (folder, mut raw) = (segment_name(&self.series, window), None);
+            let folder = segment_name(&self.series, window);
+            let mut raw = None;
             if let Some(snapshot) = &snapshot {
                 raw = Some(job.copy_raw(snapshot, &self.raw, scope, &folder).await?);
             }
@@ -160,7 +162,8 @@ impl LogBackup<'_> {
             job.location.commit(&manifest).await?;
             // The barrier must not pass changes that went into the folder below a mount point.
             self.check_location().await?;
-            (self.checkpoint, self.settings) = (until, settings);
+            self.checkpoint = until;
+            self.settings = settings;
             if let Some(raw) = raw {
                 self.raw = raw;
             }

@@ -360,7 +360,8 @@ pub(crate) mod tests {
     #[test]
     fn any_flipped_byte_and_any_other_name_are_damage() {
         for key in [None, Some(&key(1))] {
-            let (manifest, name) = (manifest(key), summary(0, 5).name());
+            let manifest = manifest(key);
+            let name = summary(0, 5).name();
             let file = manifest.encode(key);
             assert_eq!(BackupManifest::decode(&name, &file, key), Ok(manifest));
             let is_damaged = |name: &str, file: &[u8]| {
@@ -377,7 +378,8 @@ pub(crate) mod tests {
 
     #[test]
     fn the_key_hides_the_contents_and_authenticates_the_summary() {
-        let (key, name) = (key(1), summary(0, 5).name());
+        let key = key(1);
+        let name = summary(0, 5).name();
         let file = String::from_utf8(manifest(Some(&key)).encode(Some(&key))).unwrap();
         assert!(!file.contains("secret"));
         let covered = &file[..file.rfind('{').unwrap()];

@@ -74,7 +74,8 @@ impl BackupJob<'_> {
         part: MetadataPart,
         mut take: impl AsyncFnMut(Vec<BackupRecord>) -> Result<(), BackupError>,
     ) -> Result<Vec<String>, BackupError> {
-        let (scheduler, mut cursor) = (self.client().scheduler(), Bytes::new());
+        let scheduler = self.client().scheduler();
+        let mut cursor = Bytes::new();
         while let Some(page) = self.retry(|| scheduler.export_metadata(part, &cursor)).await? {
             let records = page.records.into_iter();
             take(records.map(|(key, value)| BackupRecord::pair(key, value)).collect()).await?;
@@ -91,14 +92,16 @@ impl BackupJob<'_> {
         &self,
         files: &[(String, DataFile)],
     ) -> Result<Vec<MetadataChange>, BackupError> {
-        let (mut rules, mut others) = (Vec::new(), Vec::new());
+        let mut rules = Vec::new();
+        let mut others = Vec::new();
         for (folder, file) in files {
             for record in self.location.read_records(folder, file).await? {
                 let is_rule = record.key.starts_with(RULES.as_bytes());
                 if is_rule { rules.push(record) } else { others.push(record) }
             }
         }
-        let (scheduler, mut changes) = (self.client().scheduler(), Vec::new());
+        let scheduler = self.client().scheduler();
+        let mut changes = Vec::new();
         // The rules are few, and have to be judged together.
         let rules = Some(rules).filter(|rules| !rules.is_empty());
         for batch in batches(others.into_iter(), METADATA_RECORDS_AT_ONCE).chain(rules) {

@@ -48,7 +48,8 @@ impl BackupJob<'_> {
         mut ended: Vec<ChangedRange>,
     ) -> Result<Option<ChangedRanges>, BackupError> {
         ended.retain(|change| change.end_ts < window.until.0);
-        let (client, ranges) = (self.client_for(set).await?, ranges_of(&ended));
+        let client = self.client_for(set).await?;
+        let ranges = ranges_of(&ended);
         let copies = stream::iter(ranges.ranges()).map(async |range| {
             let task = ScanTask { set: 0, client: client.clone(), range: range.clone() };
             let mut reader = PairReader::new(self, &task, &set.kind, window.after);

@@ -50,7 +50,8 @@ impl BackupJob<'_> {
         folder: &str,
     ) -> Result<(RawCopy, Vec<DataSetFiles>), BackupError> {
         let copy = async {
-            let (backups, series) = (self.location.catalog().await?.backups, self.series(scope));
+            let backups = self.location.catalog().await?.backups;
+            let series = self.series(scope);
             let backup = backups.iter().rfind(|it| it.series == series).map(|it| it.timestamp);
             // A restore from a new backup reads no earlier segment, so this copy must not build on
             // one.
@@ -60,7 +61,8 @@ impl BackupJob<'_> {
             let mut data = Vec::new();
             for set in scope.data_sets(self.api_version, &self.keyspaces().await?) {
                 let DataKind::Raw(cf) = &set.kind else { continue };
-                let (client, range) = (self.client_for(&set).await?, set.range.clone());
+                let client = self.client_for(&set).await?;
+                let range = set.range.clone();
                 let reader = PairReader::of_snapshot(
                     self,
                     &ScanTask { set: 0, client, range },
@@ -85,7 +87,8 @@ async fn copy_chunks(
     last: &RawCopy,
     next: &mut RawCopy,
 ) -> Result<ChangedRanges, BackupError> {
-    let (mut start, mut ranges) = (set.range.start().clone(), Vec::new());
+    let mut start = set.range.start().clone();
+    let mut ranges = Vec::new();
     let mut end_chunk = async |records: Vec<BackupRecord>, end: Bytes| {
         let range = KeyRange::new(std::mem::replace(&mut start, end.clone()), end);
         let range =
@@ -104,7 +107,8 @@ async fn copy_chunks(
         ranges.push(range);
         writer.add(&records).await
     };
-    let (mut chunk, mut size) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut size = 0;
     while let Some(page) = reader.next().await? {
         for record in page {
             size += record.size();

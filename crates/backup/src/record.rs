@@ -111,7 +111,8 @@ impl BackupRecord {
         let expires_at_s = if has(HAS_EXPIRY) { Some(number()?) } else { None };
         let mut change = None;
         if has(IS_CHANGE) {
-            let (commit_ts, superseded_ts) = (Timestamp(number()?), Timestamp(number()?));
+            let commit_ts = Timestamp(number()?);
+            let superseded_ts = Timestamp(number()?);
             let replaced = if has(HAS_REPLACED) { Some(number()?) } else { None };
             change = Some(VersionInterval { commit_ts, superseded_ts, replaced });
         }
@@ -207,7 +208,8 @@ mod tests {
         };
         for (after, until) in (0..35).flat_map(|a| (a..35).map(move |u| (a, u))) {
             let window = CommitWindow { after: Timestamp(after), until: Timestamp(until) };
-            let (mut sum, mut records) = (sum_at(after), history());
+            let mut sum = sum_at(after);
+            let mut records = history();
             records.retain(|record| record.replay(window, &mut sum));
             let written: Vec<_> = records.into_iter().map(|record| record.value).collect();
             let expected = (after / 10 != until / 10).then(|| value_at(until).map(Bytes::from));

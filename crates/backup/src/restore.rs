@@ -153,9 +153,11 @@ impl BackupJob<'_> {
     }
 
     async fn check_empty(&self, plan: &RestorePlan) -> Result<(), BackupError> {
-        let (mut sets, keyspaces) = (plan.target_sets(), self.keyspaces().await?);
+        let mut sets = plan.target_sets();
+        let keyspaces = self.keyspaces().await?;
         sets.retain(|set| set.keyspace.as_ref().is_none_or(|name| keyspaces.contains(name)));
-        let (tasks, now) = (self.scan_tasks(&sets, |_| usize::MAX).await?, self.timestamp().await?);
+        let tasks = self.scan_tasks(&sets, |_| usize::MAX).await?;
+        let now = self.timestamp().await?;
         self.progress.begin("checking", tasks.len() as u64);
         let checks = stream::iter(&tasks).map(async |task| {
             let set = &sets[task.set];
@@ -266,7 +268,8 @@ impl BackupJob<'_> {
         // one.
         for layer in rest.chunk_by(|one, other| one.layer == other.layer) {
             let writes = stream::iter(layer).map(async |file| {
-                let (target, client) = (&plan.targets[file.target], &clients[file.target]);
+                let target = &plan.targets[file.target];
+                let client = &clients[file.target];
                 let sum = self.write_file(file, target, client).await?;
                 Ok::<_, BackupError>((file.target, sum))
             });
@@ -293,7 +296,8 @@ impl BackupJob<'_> {
         let scans = stream::iter(&tasks).map(async |task| {
             let target = &plan.targets[task.set];
             let mut reader = PairReader::new(self, task, &target.target.kind, ts);
-            let (mut sum, mut keys) = (PairSum::default(), 0);
+            let mut sum = PairSum::default();
+            let mut keys = 0;
             while let Some(page) = reader.next().await? {
                 keys += page.len() as u64;
                 let counted = page.iter().filter(|it| it.expires_at_s.is_none()).count();
@@ -308,7 +312,8 @@ impl BackupJob<'_> {
             Ok::<_, BackupError>((task.set, sum, keys))
         });
         let mut scans = scans.buffer_unordered(self.concurrency);
-        let (mut sums, mut all_keys) = (vec![PairSum::default(); plan.targets.len()], 0);
+        let mut sums = vec![PairSum::default(); plan.targets.len()];
+        let mut all_keys = 0;
         while let Some((target, sum, keys)) = scans.try_next().await? {
             sums[target] += sum;
             all_keys += keys;

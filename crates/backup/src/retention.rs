@@ -64,7 +64,8 @@ impl BackupLocation {
     /// Finds the expired backups. Changes nothing.
     pub async fn expired(&self, retention: Retention) -> Result<ExpiredBackups, BackupError> {
         self.check_exists()?;
-        let (catalog, now_s) = (self.catalog().await?, runtime::wall_s());
+        let catalog = self.catalog().await?;
+        let now_s = runtime::wall_s();
         // Sizes reveal missing and truncated files, without the key and without reading them.
         let mut lacking = BTreeSet::new();
         for backup in &catalog.backups {

@@ -84,7 +84,8 @@ impl BackupLocation {
                 let variable = |name: &str| std::env::var(name).ok();
                 let settings = S3Settings::parse(&parse()?, variable).map_err(|e| invalid(&e))?;
                 let store = Arc::new(settings.connect().map_err(|error| invalid(&error))?);
-                let (shown, secrets) = (settings.to_string(), settings.secrets());
+                let shown = settings.to_string();
+                let secrets = settings.secrets();
                 Ok(Self { secrets, ..Self::new(store, settings.root, shown) })
             }
             Some(_) => Err(invalid("a location is a folder, file:///PATH or s3://BUCKET/PATH")),
@@ -182,7 +183,8 @@ impl BackupLocation {
     }
 
     pub(crate) async fn put(&self, file: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
-        let (path, bytes) = (self.path(file), Bytes::from(bytes));
+        let path = self.path(file);
+        let bytes = Bytes::from(bytes);
         self.request("write", file, || self.store.put(&path, bytes.clone().into())).await.map(drop)
     }
 
@@ -287,7 +289,8 @@ impl BackupLocation {
             };
             let is_temporary = !self.is_folder()
                 && s3::is_temporary(&error.to_string(), self.has_answered.load(Ordering::Relaxed));
-            let (error, waited) = (self.failed(action, path, &error), runtime::now() - started);
+            let error = self.failed(action, path, &error);
+            let waited = runtime::now() - started;
             if !is_temporary || waited > S3_RETRY_FOR {
                 return Err(error);
             }

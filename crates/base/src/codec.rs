@@ -133,7 +133,8 @@ pub fn first_key_from(stored: &[u8]) -> Vec<u8> {
         let mut padded = [0; GROUP + 1];
         padded[..group].copy_from_slice(&rest[..group]);
         rest = &rest[group..];
-        let (data, marker) = (&padded[..GROUP], padded[GROUP]);
+        let data = &padded[..GROUP];
+        let marker = padded[GROUP];
         if marker == MARKER {
             key.extend_from_slice(data);
             continue;

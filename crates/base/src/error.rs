@@ -314,7 +314,9 @@ impl Deadlock {
     /// When there are fewer than two waits: no transaction waits for itself.
     pub fn of(chain: Vec<WaitFor>) -> Self {
         let [.., before, own] = &chain[..] else { panic!("a cycle of {} waits", chain.len()) };
-        let (lock_ts, lock_key, deadlock_key) = (own.holder, own.key.clone(), before.key.clone());
+        let lock_ts = own.holder;
+        let lock_key = own.key.clone();
+        let deadlock_key = before.key.clone();
         Self { lock_ts, lock_key, deadlock_key, chain }
     }
 }

@@ -125,7 +125,8 @@ impl KeyRange {
 
     /// Creates `start..end`; `None` if `end` is below `start`.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Option<Self> {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         (end.is_empty() || start <= end).then_some(Self { start, end })
     }
 
@@ -279,7 +280,9 @@ mod tests {
     /// its start.
     #[test]
     fn a_range_includes_its_start_and_excludes_its_end() {
-        let (bounded, from, upto) = (range("b", "d"), range("b", ""), range("", "d"));
+        let bounded = range("b", "d");
+        let from = range("b", "");
+        let upto = range("", "d");
         // The key; then for each range whether it contains the key, and whether it can be split
         // there.
         let cases = [

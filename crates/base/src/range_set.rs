@@ -85,7 +85,8 @@ mod tests {
                 let one = RangeSet::from_iter([c.clone()]);
                 let sets = [two.union(&one), two.within(c), two.without(&one), one.without(&two)];
                 for key in keys.map(str::as_bytes) {
-                    let (x, y) = (a.contains(key) || b.contains(key), c.contains(key));
+                    let x = a.contains(key) || b.contains(key);
+                    let y = c.contains(key);
                     let found = sets.each_ref().map(|set| set.contains(key));
                     assert_eq!(found, [x || y, x && y, x && !y, y && !x]);
                 }

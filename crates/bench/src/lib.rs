@@ -420,7 +420,8 @@ impl BenchPlan {
 
     /// Returns the number of connections per server of a thread. The numbers differ by at most one.
     fn connections_of(&self, thread: usize) -> usize {
-        let (each, more) = (self.connections / self.threads, self.connections % self.threads);
+        let each = self.connections / self.threads;
+        let more = self.connections % self.threads;
         each + usize::from(thread < more)
     }
 }

@@ -146,10 +146,12 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
     };
     let (sender, mut results) = mpsc::unbounded_channel();
     let clients = |thread| {
-        let (plan, sender) = (Arc::clone(&plan), sender.clone());
+        let plan = Arc::clone(&plan);
+        let sender = sender.clone();
         let mut go = control.go.subscribe();
         let recorder = Arc::clone(&control.recorders[thread]);
-        let (shared, stop) = (Arc::clone(&control.shared), Arc::clone(&control.stop));
+        let shared = Arc::clone(&control.shared);
+        let stop = Arc::clone(&control.stop);
         async move {
             let connected = target::connect(&plan, thread).await;
             let (targets, result) = match connected {

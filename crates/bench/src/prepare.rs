@@ -32,11 +32,14 @@ pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
     let next = Arc::new(AtomicU64::new(0));
     let bar = progress::over_count(plan.keys, "loading keys");
     let load = |thread| {
-        let (plan, next, bar) = (Arc::clone(&plan), Arc::clone(&next), bar.clone());
+        let plan = Arc::clone(&plan);
+        let next = Arc::clone(&next);
+        let bar = bar.clone();
         async move {
             let targets = target::connect(&plan, thread).await?;
             let tasks = targets.iter().cycle().take(TASKS).map(|target| {
-                let (plan, next) = (Arc::clone(&plan), Arc::clone(&next));
+                let plan = Arc::clone(&plan);
+                let next = Arc::clone(&next);
                 load_chunks(plan, target.clone(), next, bar.clone())
             });
             runtime::run_tasks(tasks).await.into_iter().collect()

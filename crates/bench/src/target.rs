@@ -33,7 +33,8 @@ pub(crate) enum BenchTarget {
 ///
 /// For Kiva it is a single client, which manages several connections itself.
 pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<BenchTarget>, CliError> {
-    let (count, timeout) = (plan.connections_of(thread), plan.connection.timeout);
+    let count = plan.connections_of(thread);
+    let timeout = plan.connection.timeout;
     // Each thread goes on where the one before has stopped, so that all endpoints are used.
     let earlier = (0..thread).map(|other| plan.connections_of(other)).sum();
     let endpoints =

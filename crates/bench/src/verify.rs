@@ -113,11 +113,14 @@ fn read_back(
     let chunks: Vec<_> = writes.chunks(chunk).map(<[_]>::to_vec).collect();
     let chunks: Arc<KeyChunks> = Arc::new(Mutex::new(chunks.into_iter()));
     let verify = |thread| {
-        let (plan, chunks, bar) = (Arc::clone(&plan), Arc::clone(&chunks), bar.clone());
+        let plan = Arc::clone(&plan);
+        let chunks = Arc::clone(&chunks);
+        let bar = bar.clone();
         async move {
             let targets = target::connect(&plan, thread).await?;
             let tasks = targets.iter().cycle().take(TASKS).map(|target| {
-                let (plan, chunks) = (Arc::clone(&plan), Arc::clone(&chunks));
+                let plan = Arc::clone(&plan);
+                let chunks = Arc::clone(&chunks);
                 compare_all(plan, family, target.clone(), chunks, bar.clone())
             });
             let verified = runtime::run_tasks(tasks).await;
@@ -178,7 +181,8 @@ async fn compare(
                 Some(None) => "nothing".to_owned(),
                 None => "an invalid value".to_owned(),
             };
-            let (key, expected) = (key.escape_ascii(), expected.describe());
+            let key = key.escape_ascii();
+            let expected = expected.describe();
             format!("key {key} has {holds}, not {expected}")
         });
     }

@@ -142,7 +142,8 @@ impl<'a> ClientWorkload<'a> {
     }
 
     async fn write_many(&mut self, target: &BenchTarget, count: usize) -> Result<(), CliError> {
-        let (family, mut indexes) = (self.plan.workload.family(), Vec::with_capacity(count));
+        let family = self.plan.workload.family();
+        let mut indexes = Vec::with_capacity(count);
         while indexes.len() < count {
             let index = self.own_index(indexes.len() % self.plan.spread);
             if !indexes.contains(&index) {
@@ -150,7 +151,9 @@ impl<'a> ClientWorkload<'a> {
             }
         }
         self.sequence += 1;
-        let (seed, size, sequence) = (self.plan.seed, self.plan.value_size, self.sequence);
+        let seed = self.plan.seed;
+        let size = self.plan.value_size;
+        let sequence = self.sequence;
         let pair = |&index: &u64| {
             let key = value::key(family, seed, index);
             (key, value::value(seed, index, sequence, size))
@@ -200,7 +203,8 @@ impl<'a> ClientWorkload<'a> {
 
     /// Returns the number of pairs.
     async fn scan(&mut self, target: &BenchTarget) -> Result<u64, CliError> {
-        let (seed, family) = (self.plan.seed, self.plan.workload.family());
+        let seed = self.plan.seed;
+        let family = self.plan.workload.family();
         let first = self.random.below(self.plan.keys);
         let limit = self.plan.scan_limit;
         let range = value::range_from(family, seed, first);
@@ -216,7 +220,8 @@ impl<'a> ClientWorkload<'a> {
                 .all(|(pair, index)| value::sequence_of(seed, index, &pair.value).is_some());
         self.findings.compare(is_right, || {
             let key = value::key(family, seed, first);
-            let (key, found) = (key.escape_ascii(), pairs.len());
+            let key = key.escape_ascii();
+            let found = pairs.len();
             format!(
                 "the scan of {limit} pairs from key {key} returned {found} pairs, or wrong ones"
             )
@@ -254,7 +259,8 @@ impl<'a> ClientWorkload<'a> {
 
     fn next_write(&mut self, family: KeyFamily, index: u64) -> (Bytes, Bytes, u64) {
         self.sequence += 1;
-        let (seed, size) = (self.plan.seed, self.plan.value_size);
+        let seed = self.plan.seed;
+        let size = self.plan.value_size;
         let value = value::value(seed, index, self.sequence, size);
         (value::key(family, seed, index), value, self.sequence)
     }

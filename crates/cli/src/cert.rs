@@ -178,7 +178,8 @@ impl CaDirectory {
 
     /// Replaces the list at once, because a server may read it at any time.
     fn revoke(&self, file: &Path) -> Result<PathBuf, CliError> {
-        let (ca, path) = (self.open()?, self.0.join(CRL_FILE));
+        let ca = self.open()?;
+        let path = self.0.join(CRL_FILE);
         // Two commands at once would lose one revocation.
         let lock = fs::File::open(&self.0)?;
         lock.lock()?;

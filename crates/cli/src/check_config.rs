@@ -30,7 +30,8 @@ pub(crate) fn run(
 /// Checks that this user can write to the directory, or create it.
 fn check_directory(path: &Path) -> Result<(), String> {
     let existing = path.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."));
-    let (path, shown) = (path.display(), existing.display());
+    let path = path.display();
+    let shown = existing.display();
     if !existing.is_dir() {
         return Err(format!("is {path}, but {shown} is not a directory"));
     }

@@ -48,7 +48,8 @@ fn check(place: &str, command: &str, is_mention: bool) {
 fn check_document(path: &Path) -> usize {
     let text = fs::read_to_string(path).expect("a readable document");
     let text = text.replace("\\\n", " ");
-    let (mut in_block, mut count) = (false, 0);
+    let mut in_block = false;
+    let mut count = 0;
     for line in text.lines() {
         if line.trim_start().starts_with("```") {
             in_block = !in_block;

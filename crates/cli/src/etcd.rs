@@ -72,7 +72,8 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     let mut clients = bind(&flags, "listen-client-urls")?;
     let bound = Vec::from_iter(clients.iter().map(|(_, url)| url.clone()));
     clients.extend(bind(&flags, "listen-client-http-urls")?);
-    let (health, peers) = (bind(&flags, "listen-metrics-urls")?, bind(&flags, "listen-peer-urls")?);
+    let health = bind(&flags, "listen-metrics-urls")?;
+    let peers = bind(&flags, "listen-peer-urls")?;
     if peers.iter().any(|(_, url)| is_https(url) != is_https(&peers[0].1)) {
         return Err(CliError::usage("--listen-peer-urls mixes http and https")
             .with_hint("use https, which admits both with --peer-tls accept"));
@@ -83,7 +84,8 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     });
     let mut api = api_settings(&flags, &bound)?;
     if let Some(database) = recovery::prepare(&mut flags, &data_dir)? {
-        (api.restore_from, api.skips_hash_check) = (Some(database.path), !database.has_checksum);
+        api.restore_from = Some(database.path);
+        api.skips_hash_check = !database.has_checksum;
     }
     api.wal_dir = wal_dir(&flags, &data_dir)?;
     let mut config = settings(&flags, data_dir, api)?;

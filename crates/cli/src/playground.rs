@@ -139,14 +139,16 @@ impl PlaygroundArgs {
             ports("--status-port", self.status_port, stores),
         ];
         if let Some(ports) = all.iter().find(|ports| ports.range().end > 1 << 16) {
-            let (flag, last) = (ports.flag, ports.range().end - 1);
+            let flag = ports.flag;
+            let last = ports.range().end - 1;
             return Err(CliError::usage(format!("{flag}: port {last} does not exist")));
         }
         for (position, one) in all.iter().enumerate() {
             for other in &all[position + 1..] {
                 let first = one.range().start.max(other.range().start);
                 if first < one.range().end.min(other.range().end) {
-                    let (one, other) = (one.flag, other.flag);
+                    let one = one.flag;
+                    let other = other.flag;
                     return Err(CliError::usage(format!(
                         "port {first} is used twice, by {one} and {other}"
                     )));
@@ -235,7 +237,8 @@ impl RunningPlayground {
 
 /// Creates a CA and the certificates of a node and a client, unless an earlier start has.
 fn create_certificates(folder: &Path, host: IpAddr) -> Result<(), CliError> {
-    let (ca, is_missing) = (CaDirectory(folder.to_owned()), |file| !folder.join(file).exists());
+    let ca = CaDirectory(folder.to_owned());
+    let is_missing = |file| !folder.join(file).exists();
     if is_missing("ca.pem") {
         ca.create(LONG_LIFETIME_S)?;
     }

@@ -15,7 +15,8 @@ pub(crate) struct ServerSignals {
 impl ServerSignals {
     /// Installs the signal handlers. Needs a tokio runtime.
     pub(crate) fn listen() -> io::Result<Self> {
-        let (stop, hangup) = (Signals::listen()?, signal(SignalKind::hangup())?);
+        let stop = Signals::listen()?;
+        let hangup = signal(SignalKind::hangup())?;
         Ok(Self { stop, hangup, had_terminal: io::stderr().is_terminal() })
     }
 

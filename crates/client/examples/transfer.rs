@@ -37,7 +37,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     try_join_all(work).await?;
 
     let end = client.begin().await?;
-    let (ann, bob) = (balance(&end, "account/ann").await?, balance(&end, "account/bob").await?);
+    let ann = balance(&end, "account/ann").await?;
+    let bob = balance(&end, "account/bob").await?;
     println!("ann has {ann}, bob has {bob}");
     Ok(())
 }

@@ -81,7 +81,10 @@ impl Backoff {
 
     /// Restores the whole budget after a finished part of the operation.
     pub(crate) fn reset(&mut self, now: Moment) {
-        (self.attempts, self.sleeps, self.hints, self.slow_answers) = (0, 0, 0, 0);
+        self.attempts = 0;
+        self.sleeps = 0;
+        self.hints = 0;
+        self.slow_answers = 0;
         self.renew(now);
     }
 
@@ -263,7 +266,8 @@ mod tests {
     #[test]
     fn attempts_with_sleeps_are_bounded_by_the_deadline_only() {
         let mut backoff = Backoff::new(at(0), Duration::from_secs(60));
-        let (jitter, mut now) = (Jitter::new(1), at(0));
+        let jitter = Jitter::new(1);
+        let mut now = at(0);
         while let Ok(sleep) =
             backoff.next_delay(BackoffKind::Soon, now, &jitter, RetryCause::NoRegion)
         {

@@ -20,7 +20,8 @@ impl Client {
     /// of the pairs may be committed.
     pub fn bulk_put(&self, pairs: Vec<KvPair>) -> BoxFuture<'_, Result<(), CommitError>> {
         Box::pin(async move {
-            let (core, mut retry) = (&self.core, self.core.retry_state(self.core.timeout));
+            let core = &self.core;
+            let mut retry = self.core.retry_state(self.core.timeout);
             let pairs = BTreeMap::from_iter(pairs.into_iter().map(|it| (it.key, it.value)));
             let writes = Vec::from_iter(pairs.into_iter().map(|(key, value)| PendingWrite {
                 key: core.txn.wire(&key),

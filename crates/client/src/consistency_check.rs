@@ -154,7 +154,8 @@ mod tests {
     use super::*;
 
     fn answer(store: u64, digest: Result<(u64, u64), &str>) -> ReplicaAnswer {
-        let (id, on) = (PeerId::new(store + 100).unwrap(), StoreId::new(store).unwrap());
+        let id = PeerId::new(store + 100).unwrap();
+        let on = StoreId::new(store).unwrap();
         let peer = Peer { id, store: on, role: PeerRole::Voter };
         let digest = digest.map_err(str::to_owned).map(|(index, hash)| ReplicaDigest {
             region: fixtures::region(2, "", "", Epoch::FIRST, Vec::new()),
@@ -194,7 +195,8 @@ mod tests {
 
     #[test]
     fn a_replica_with_other_members_at_the_same_entry_differs() {
-        let (one, mut other) = (answer(1, Ok((7, 1))), answer(2, Ok((7, 1))));
+        let one = answer(1, Ok((7, 1)));
+        let mut other = answer(2, Ok((7, 1)));
         other.digest.as_mut().unwrap().region.epoch.conf_ver += 1;
         assert_eq!(
             compare_digests(&[one, other]),

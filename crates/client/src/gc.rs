@@ -77,7 +77,8 @@ impl Client {
     ) -> Result<(), TxnReadError> {
         let core = &self.core;
         // Boundary of the next region, and the key to continue at.
-        let (mut boundary, mut start) = (Bytes::new(), Bytes::new());
+        let mut boundary = Bytes::new();
+        let mut start = Bytes::new();
         loop {
             let mut retry = core.retry_state(core.timeout);
             let command = KvRequest::ScanLock(ScanLock {

@@ -152,7 +152,8 @@ impl LargeTransaction {
         key: impl Into<Key>,
         value: impl Into<Bytes>,
     ) -> Result<(), CommitError> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let change = own_writes::put(self.buffer.changes().get(&key), value);
         self.write(key, change).await
     }
@@ -165,7 +166,8 @@ impl LargeTransaction {
         key: impl Into<Key>,
         value: impl Into<Bytes>,
     ) -> Result<(), CommitError> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let change = match self.buffered_value(&key) {
             Some(Some(_)) => return Err(CommitError::AlreadyExists(key)),
             _ => own_writes::insert(self.buffer.changes().get(&key), value),

@@ -238,7 +238,8 @@ pub(crate) async fn send_batches<S: MultiRegionCommand>(
     let mut running = FuturesUnordered::new();
     let mut answers = Vec::with_capacity(queue.len());
     let mut failed: Option<PartialFailure<S::Error>> = None;
-    let (mut done, mut was_lost) = (0, false);
+    let mut done = 0;
+    let mut was_lost = false;
     let mut last_answer = Moment::default();
     loop {
         while failed.is_none() && running.len() < REGION_CONCURRENCY {

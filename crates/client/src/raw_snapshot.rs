@@ -78,7 +78,9 @@ impl Client {
                 stores.extend(store.map(Arc::new));
             }
             let id = core.timestamp(&mut retry).await?;
-            let (core, stores, regions) = (core.clone(), stores.into(), Arc::default());
+            let core = core.clone();
+            let stores = stores.into();
+            let regions = Arc::default();
             let attempt = RawSnapshot { core, id, moment: id, stores, regions };
             match attempt.take(&mut retry).await? {
                 Ok(snapshot) => return Ok(snapshot),

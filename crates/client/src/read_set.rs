@@ -56,7 +56,8 @@ impl ReadSet {
             Order::Forward => KeyRange::new(range.start().clone(), successor(&last.key.0)),
             Order::Reverse => KeyRange::new(last.key.0.clone(), range.end().clone()),
         });
-        let (range, hash) = (read.unwrap_or(range), self.hash_of(pairs));
+        let range = read.unwrap_or(range);
+        let hash = self.hash_of(pairs);
         self.scans.push(ScannedRange { range, pairs: pairs.len(), hash });
     }
 

@@ -117,8 +117,10 @@ impl RegionCache {
         for cached in overlapping {
             regions.by_start.remove(&Boundary::new(cached.region.range.start()));
         }
-        let (start, end) = (route.region.range.start(), route.region.range.end());
-        let (start, end) = (Boundary::new(start), (!end.is_empty()).then(|| Boundary::new(end)));
+        let start = route.region.range.start();
+        let end = route.region.range.end();
+        let start = Boundary::new(start);
+        let end = (!end.is_empty()).then(|| Boundary::new(end));
         regions.by_start.insert(start, CachedRoute { end, route });
         true
     }
@@ -212,7 +214,8 @@ impl RegionCache {
 
 impl RouteMap {
     fn overlapping(&self, region: &Region) -> Vec<Arc<Route>> {
-        let (start, end) = (region.range.start(), region.range.end());
+        let start = region.range.start();
+        let end = region.range.end();
         let upper =
             if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(Boundary::new(end)) };
         let mut found = Vec::new();

@@ -403,7 +403,8 @@ impl ClientCore {
                 self.back_off(BackoffKind::Soon, RetryCause::NoRegion, retry).await?;
                 continue;
             };
-            let (now, attempt) = (self.clock.now(), retry.backoff.attempts());
+            let now = self.clock.now();
+            let attempt = retry.backoff.attempts();
             let Some(leader) = self.regions.choose_peer(&region, leader, now, attempt) else {
                 let cause = RetryCause::NoLeader { region: region.id.get() };
                 self.back_off(BackoffKind::Soon, cause, retry).await?;

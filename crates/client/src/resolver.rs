@@ -193,7 +193,8 @@ async fn check_status(
     check: &CheckStatus,
     retry: &mut RetryState,
 ) -> Result<Result<TxnStatus, KeyError>, ClientRequestError> {
-    let (primary, command) = (&check.primary.0, &check.clone().into());
+    let primary = &check.primary.0;
+    let command = &check.clone().into();
     match core.send_by_key(&core.txn, primary, command, RetryPolicy::Always, retry).await? {
         KvReply::CheckStatus(status) => Ok(status),
         _ => Err(unexpected_reply()),

@@ -23,7 +23,8 @@ impl RollbackKeys {
         Box::pin(async move {
             let retry = core.retry_state(core.timeout);
             if let Err(failure) = send_to_regions(&core, &self, keys, retry).await {
-                let (start_ts, error) = (self.start_ts, failure.error);
+                let start_ts = self.start_ts;
+                let error = failure.error;
                 tracing::debug!(%start_ts, %error, "failed to roll back locks; they will expire");
             }
         })
@@ -36,7 +37,8 @@ impl MultiRegionCommand for RollbackKeys {
     type Error = ClientRequestError;
 
     fn command(&self, keys: &[Bytes]) -> KvRequest {
-        let (start_ts, keys) = (self.start_ts, to_keys(keys));
+        let start_ts = self.start_ts;
+        let keys = to_keys(keys);
         if self.is_pessimistic {
             PessimisticRollback { start_ts, keys, for_update_ts: Timestamp::MAX }.into()
         } else {

@@ -49,7 +49,9 @@ pub(crate) struct ScanPage {
 
 impl ScanPage {
     pub(crate) fn request(self, version: Timestamp, key_only: bool) -> KvRequest {
-        let (start, end, limit) = (Key(self.lower), Key(self.upper), self.limit as usize);
+        let start = Key(self.lower);
+        let end = Key(self.upper);
+        let limit = self.limit as usize;
         Scan { start, end, order: self.direction, limit, version, key_only, sample_step: 0 }.into()
     }
 
@@ -234,7 +236,8 @@ impl ScanRange {
         if upper.is_empty() {
             self.limit = 0;
         }
-        (self.upper, self.region_start) = (upper, region_start);
+        self.upper = upper;
+        self.region_start = region_start;
     }
 
     /// True if the scan is complete.

@@ -132,7 +132,8 @@ impl SchedulerClient {
 
     /// Registers a new member with its peer address. Returns its id.
     pub async fn add_member(&self, name: &str, peer_address: &str) -> Result<u64, SchedulerError> {
-        let (name, peer_address) = (name.to_owned(), peer_address.to_owned());
+        let name = name.to_owned();
+        let peer_address = peer_address.to_owned();
         self.call(|scheduler| scheduler.add_member(name.clone(), peer_address.clone())).await
     }
 

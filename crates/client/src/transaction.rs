@@ -51,7 +51,8 @@ pub struct Transaction {
 impl Transaction {
     pub(crate) fn new(snapshot: Snapshot, isolation: IsolationLevel) -> Self {
         let core = snapshot.core();
-        let (began, modes) = (core.clock.now(), core.commit_modes);
+        let began = core.clock.now();
+        let modes = core.commit_modes;
         let reads = (isolation == IsolationLevel::Serializable).then(Mutex::default);
         Self { snapshot, began, writes: BTreeMap::new(), locks: None, modes, reads }
     }
@@ -127,7 +128,8 @@ impl Transaction {
     }
 
     async fn lock_all(&mut self, keys: &[Key]) -> Result<(), CommitError> {
-        let (core, start_ts) = (self.snapshot.core().clone(), self.start_ts());
+        let core = self.snapshot.core().clone();
+        let start_ts = self.start_ts();
         let locks =
             self.locks.get_or_insert_with(|| PessimisticLocks::new(core, start_ts, self.began));
         locks.lock(keys, &mut self.writes, self.snapshot.timeout()).await
@@ -172,7 +174,8 @@ impl Transaction {
 
     /// Writes a value.
     pub fn put(&mut self, key: impl Into<Key>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let change = own_writes::put(self.writes.get(&key), value);
         self.writes.insert(key, change);
     }
@@ -183,7 +186,8 @@ impl Transaction {
         key: impl Into<Key>,
         value: impl Into<Bytes>,
     ) -> Result<(), AlreadyWritten> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let change = own_writes::insert(self.writes.get(&key), value)?;
         self.writes.insert(key, change);
         Ok(())

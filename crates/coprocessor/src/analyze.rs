@@ -91,7 +91,8 @@ fn sample(
     request: AnalyzeColumnsReq,
     seed: u64,
 ) -> Result<RowSampleCollector> {
-    let (count, mut sampler) = (request.columns_info.len(), Sampler::new(&request));
+    let count = request.columns_info.len();
+    let mut sampler = Sampler::new(&request);
     let groups = Vec::from_iter(request.column_groups.into_iter().map(|it| it.column_offsets));
     let is_column = |offset: &i64| (0..count as i64).contains(offset);
     if count.max(groups.len()) > COLUMNS_MAX || !groups.iter().flatten().all(is_column) {
@@ -105,8 +106,10 @@ fn sample(
     })?);
     let empty =
         ColumnFigures { nulls: 0, size: 0, distinct: DistinctSketch::new(request.sketch_size) };
-    let (mut figures, mut rows) = (vec![empty; count + groups.len()], 0);
-    let (mut datums, mut keys) = (vec![Vec::new(); count], vec![Vec::new(); count]);
+    let mut figures = vec![empty; count + groups.len()];
+    let mut rows = 0;
+    let mut datums = vec![Vec::new(); count];
+    let mut keys = vec![Vec::new(); count];
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         let random = Vec::from_iter(pairs.iter().map(|(key, _)| hash(key, seed as u32).0));
         let batch = Batch::from_pairs(decoder.clone(), pairs);

@@ -19,7 +19,8 @@ pub(crate) fn run(
     if request.algorithm != ChecksumAlgorithm::Crc64_Xor as i32 {
         return Err(Error::Unsupported(format!("the checksum algorithm {}", request.algorithm)));
     }
-    let (rule, mut sum) = (request.rule.unwrap_or_default(), ChecksumResponse::default());
+    let rule = request.rule.unwrap_or_default();
+    let mut sum = ChecksumResponse::default();
     let mut scanner = RangeScanner::new(snapshot, ranges, ScanOptions::default());
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         for (key, value) in pairs {

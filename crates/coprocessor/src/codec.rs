@@ -113,7 +113,8 @@ impl PairDecoder {
     }
 
     pub(crate) fn decode(&self, position: usize, pairs: &[Pair]) -> Result<Column> {
-        let (source, field_type) = (&self.sources[position], &self.types[position]);
+        let source = &self.sources[position];
+        let field_type = &self.types[position];
         let values = pairs.iter().map(|(key, value)| match self.indexed {
             None => row_value(source, field_type, key, value),
             Some(indexed) => index::value(source, field_type, indexed, key, value),

@@ -80,7 +80,8 @@ impl Collation {
     }
 
     pub(crate) fn compare(self, one: &[u8], other: &[u8]) -> Ordering {
-        let (one, other) = (self.trim(one), self.trim(other));
+        let one = self.trim(one);
+        let other = self.trim(other);
         if self.is_bytewise() {
             return one.cmp(other);
         }
@@ -112,7 +113,8 @@ impl Collation {
         }
         let [one, other] = [one, other].map(|text| self.trim(text));
         let [left, right] = [one, other].map(valid_prefix);
-        let (is_left_cut, is_right_cut) = (left.len() < one.len(), right.len() < other.len());
+        let is_left_cut = left.len() < one.len();
+        let is_right_cut = right.len() < other.len();
         let begins = |start, text| {
             let mut key = self.key_bytes(text);
             self.key_bytes(start).all(|byte| key.next() == Some(byte))
@@ -198,8 +200,10 @@ mod tests {
             ("가", "\u{1100}\u{1161}", ">>>>>=<<>>"),
         ] {
             for (id, order) in IDS.into_iter().zip(orders.bytes()) {
-                let (collation, order) = (Collation::from_id(id).unwrap(), order.cmp(&b'='));
-                let (left, right) = (one.as_bytes(), other.as_bytes());
+                let collation = Collation::from_id(id).unwrap();
+                let order = order.cmp(&b'=');
+                let left = one.as_bytes();
+                let right = other.as_bytes();
                 assert_eq!(collation.compare(left, right), order, "{one} {other} {id}");
                 assert_eq!(collation.sort_key(left).cmp(&collation.sort_key(right)), order);
             }

@@ -105,7 +105,8 @@ impl Context {
 
     /// Reports a division by zero, and returns its result. A strict write fails instead.
     pub(crate) fn divided_by_zero<T>(&mut self) -> Result<Option<T>> {
-        let (code, message) = (code::DIVISION_BY_ZERO, "Division by 0".to_owned());
+        let code = code::DIVISION_BY_ZERO;
+        let message = "Division by 0".to_owned();
         let writes = self.flags & (IN_INSERT | IN_UPDATE_OR_DELETE) != 0;
         if writes && self.flags & DIVISION_BY_ZERO_AS_WARNING == 0 {
             return Err(Error::Sql { code, message });

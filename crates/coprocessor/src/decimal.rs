@@ -83,13 +83,15 @@ impl Decimal {
 
     /// Returns the sum; `None` on overflow, like the other operations.
     pub(crate) fn add(&self, other: &Self) -> Option<Self> {
-        let (scale, shown) = (self.scale.max(other.scale), self.shown.max(other.shown));
+        let scale = self.scale.max(other.scale);
+        let shown = self.shown.max(other.shown);
         Self { unscaled: &*self.at(scale) + &*other.at(scale), scale, shown }.fit()
     }
 
     pub(crate) fn multiply(&self, other: &Self) -> Option<Self> {
         let (left, right) = self.shortened_factors(other)?;
-        let (scale, shown) = (left.scale + right.scale, (self.shown + other.shown).min(SCALE_MAX));
+        let scale = left.scale + right.scale;
+        let shown = (self.shown + other.shown).min(SCALE_MAX);
         let product = Self { unscaled: &left.unscaled * &right.unscaled, scale, shown };
         product.cut(SCALE_MAX + 1).fit()
     }
@@ -140,7 +142,8 @@ impl Decimal {
 
     /// Divides by a number other than zero. Returns the whole quotient and the remainder.
     pub(crate) fn div_rem(&self, other: &Self) -> (Self, Self) {
-        let (scale, shown) = (self.scale.max(other.scale), self.shown.max(other.shown));
+        let scale = self.scale.max(other.scale);
+        let shown = self.shown.max(other.shown);
         let (quotient, unscaled) = (&*self.at(scale)).div_rem(&*other.at(scale));
         (Self::new(quotient, 0), Self { unscaled, scale, shown })
     }
@@ -273,8 +276,8 @@ impl Eq for Decimal {}
 impl fmt::Display for Decimal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = self.round(self.shown);
-        let (sign, (whole, fraction)) =
-            (if shown.is_negative() { "-" } else { "" }, shown.digits());
+        let sign = if shown.is_negative() { "-" } else { "" };
+        let (whole, fraction) = shown.digits();
         let point = if fraction.is_empty() { "" } else { "." };
         write!(out, "{sign}{whole:0>1}{point}{fraction}")
     }
@@ -290,7 +293,8 @@ mod tests {
 
     #[test]
     fn results_have_the_digits_of_mysql() {
-        let (third, seven) = (decimal("1").divide(&decimal("3"), 4).unwrap(), decimal("-7.50"));
+        let third = decimal("1").divide(&decimal("3"), 4).unwrap();
+        let seven = decimal("-7.50");
         for (result, text) in [
             (decimal("0.1").add(&decimal("-0.100")), "0.000"),
             (seven.multiply(&decimal("0.2")), "-1.500"),

@@ -81,7 +81,8 @@ pub(crate) fn run(
         _ => return Err(Error::Malformed("plan: wrong number of executors")),
     };
     let (decoder, options) = open_scan(scan)?;
-    let (mut types, mut executors) = (decoder.types.clone(), Vec::new());
+    let mut types = decoder.types.clone();
+    let mut executors = Vec::new();
     for (position, step) in (1..).zip(others) {
         executors.push(match lookup {
             Some(table_scan) if position == table_scan => {
@@ -178,7 +179,8 @@ impl Pipeline<'_> {
     /// Passes a batch from its producer, where the scan is the first, through the rest.
     fn push(&mut self, mut producer: usize, mut batch: Batch) -> Result<()> {
         loop {
-            let (summary, now) = (&mut self.summaries[producer], self.environment.clock.now());
+            let summary = &mut self.summaries[producer];
+            let now = self.environment.clock.now();
             summary.time += now - std::mem::replace(&mut self.timed_until, now);
             if batch.rows() == 0 {
                 return Ok(());

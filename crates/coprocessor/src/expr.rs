@@ -137,7 +137,8 @@ impl Expr {
                 "functions nested {EXPRESSION_DEPTH_MAX} deep"
             )));
         }
-        let (mut arguments, mut of_argument) = (Vec::new(), None);
+        let mut arguments = Vec::new();
+        let mut of_argument = None;
         for child in terms.as_ref().unwrap_or(&message.children) {
             let child: tipb::Expr = Message::decode(child.clone())?;
             of_argument = ScalarFuncSig::from_number(child.sig);
@@ -342,7 +343,8 @@ impl Expr {
             Node::Function(kernel, arguments) => (kernel, arguments, None),
             Node::Conditional(kernel, arguments, rule) => (kernel, arguments, Some(rule)),
         };
-        let (mut columns, mut needed) = (Vec::with_capacity(arguments.len()), 0);
+        let mut columns = Vec::with_capacity(arguments.len());
+        let mut needed = 0;
         for (position, argument) in arguments.iter().enumerate() {
             if position < needed {
                 columns.push(Cow::Owned(argument.single(Value::Null)?));
@@ -365,7 +367,8 @@ pub(crate) fn evaluate_all<'a>(
     batch: &'a Batch,
     context: &mut Context,
 ) -> Result<Vec<Cow<'a, Column>>> {
-    let (mut columns, mut held) = (Vec::with_capacity(expressions.len()), HeldBytes::default());
+    let mut columns = Vec::with_capacity(expressions.len());
+    let mut held = HeldBytes::default();
     for expression in expressions {
         columns.push(held.add(expression.evaluate(batch, context)?)?);
     }

@@ -277,7 +277,8 @@ impl<'a> Container<'a> {
 
     /// Searches a key of an object.
     fn position(self, key: &[u8]) -> Result<Option<usize>> {
-        let (mut start, mut end) = (0, self.count);
+        let mut start = 0;
+        let mut end = self.count;
         while start < end {
             let middle = start.midpoint(end);
             match self.key(middle)?.cmp(key) {
@@ -325,13 +326,15 @@ fn build(kind: u8, keys: &[&[u8]], values: &[Json<'_>]) -> Result<Bytes> {
         out[1 + offset..][..bytes.len()].copy_from_slice(bytes);
     };
     for (key, entry) in keys.iter().zip((HEADER_SIZE..).step_by(KEY_ENTRY_SIZE)) {
-        let (offset, size) = (end(&out), u16::try_from(key.len()).map_err(|_| key_too_long())?);
+        let offset = end(&out);
+        let size = u16::try_from(key.len()).map_err(|_| key_too_long())?;
         put(&mut out, entry, &offset);
         put(&mut out, entry + 4, &size.to_le_bytes());
         out.extend_from_slice(key);
     }
     for (value, entry) in values.iter().zip((entries..).step_by(VALUE_ENTRY_SIZE)) {
-        let (mut offset, kind) = (end(&out), value.append(&mut out));
+        let mut offset = end(&out);
+        let kind = value.append(&mut out);
         if let Some(literal) = out.pop_if(|_| kind == LITERAL) {
             offset = [literal, 0, 0, 0];
         }
@@ -346,8 +349,13 @@ fn build(kind: u8, keys: &[&[u8]], values: &[Json<'_>]) -> Result<Bytes> {
 /// Decodes the fields of a time, which are laid out as in a chunk.
 fn read_time(word: u64) -> Time {
     let bits = |from: u32, count: u32| word >> from & ((1 << count) - 1);
-    let (year, month, day) = (bits(50, 14), bits(46, 4), bits(41, 5));
-    let (hour, minute, second, micros) = (bits(36, 5), bits(30, 6), bits(24, 6), bits(4, 20));
+    let year = bits(50, 14);
+    let month = bits(46, 4);
+    let day = bits(41, 5);
+    let hour = bits(36, 5);
+    let minute = bits(30, 6);
+    let second = bits(24, 6);
+    let micros = bits(4, 20);
     Time { year, month, day, hour, minute, second, micros }
 }
 

@@ -108,7 +108,8 @@ pub fn execute(
     if request.plan.len() > limits::PLAN_SIZE_MAX {
         return Err(Error::TooLarge { what: "plan", limit: limits::PLAN_SIZE_MAX });
     }
-    let (plan, ranges) = (request.plan.clone(), &request.ranges[..]);
+    let plan = request.plan.clone();
+    let ranges = &request.ranges[..];
     match request.kind {
         DAG => exec::run(snapshot, request, footprint::DAG.decode(plan)?, environment),
         ANALYZE => {

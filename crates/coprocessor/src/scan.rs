@@ -46,7 +46,8 @@ pub trait PairStream {
 /// Stream of pairs in memory.
 impl<I: Iterator<Item = Pair>> PairStream for std::iter::Peekable<I> {
     fn read(&mut self, limit: usize, size: usize, pairs: &mut Vec<Pair>) -> Result<bool> {
-        let (end, mut bytes) = (pairs.len() + limit, 0);
+        let end = pairs.len() + limit;
+        let mut bytes = 0;
         while let Some(pair) = self.next_if(|_| pairs.len() < end && bytes < size) {
             bytes += pair.0.len() + pair.1.len();
             pairs.push(pair);
@@ -98,7 +99,9 @@ impl<'a> RangeScanner<'a> {
 
     /// Returns up to `wanted` pairs; `None` at the end.
     pub(crate) fn next_batch(&mut self, wanted: usize) -> Result<Option<Vec<Pair>>> {
-        let (limit, mut pairs, mut size) = (self.batch_rows.min(wanted), Vec::new(), 0);
+        let limit = self.batch_rows.min(wanted);
+        let mut pairs = Vec::new();
+        let mut size = 0;
         while pairs.len() < limit && size < BATCH_SIZE {
             let before = pairs.len();
             if let Some(mut stream) = self.current.take() {
@@ -114,7 +117,8 @@ impl<'a> RangeScanner<'a> {
         }
         let Some((last, _)) = pairs.last() else { return Ok(None) };
         self.batch_rows = (2 * self.batch_rows).min(BATCH_ROWS_MAX);
-        (self.last_key, self.scanned) = (last.clone(), self.scanned + pairs.len());
+        self.last_key = last.clone();
+        self.scanned += pairs.len();
         Ok(Some(pairs))
     }
 
@@ -156,7 +160,8 @@ impl<'a> RangeScanner<'a> {
 /// Returns true for the keys that begin with the start of the range, as TiDB writes them: the end
 /// is the start plus one, as a number.
 fn is_prefix(range: &KeyRange) -> bool {
-    let (start, end) = (range.start(), range.end());
+    let start = range.start();
+    let end = range.end();
     let Some(last) = start.iter().rposition(|byte| *byte != 0xFF) else { return false };
     start.len() == end.len()
         && start[..last] == end[..last]

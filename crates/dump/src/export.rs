@@ -288,7 +288,9 @@ async fn copy(
     bar: &ProgressBar,
 ) -> Result<ExportTotals, CliError> {
     let mut out = RowWriter::new(BufWriter::new(out), layout)?;
-    let (mut copied, mut rest, mut limit) = (ExportTotals::default(), key_range, PAGE_PAIRS_FIRST);
+    let mut copied = ExportTotals::default();
+    let mut rest = key_range;
+    let mut limit = PAGE_PAIRS_FIRST;
     loop {
         let page = source.page(rest.clone(), limit).await?;
         let ttls = source.ttls(&page).await?;

@@ -300,7 +300,8 @@ async fn write(batch: RowBatch, sink: &ImportSink, written: &mut u64) -> Result<
     rows.sort_by_key(|row| row.line);
     if failure.status != ExitStatus::Refused {
         let line = |row: Option<&&Row>| row.map_or(0, |row| row.line);
-        let (first, last) = (line(rows.first()), line(rows.last()));
+        let first = line(rows.first());
+        let last = line(rows.last());
         return Err(failure.with_context(format!("lines {first} to {last}")));
     }
     for row in rows {

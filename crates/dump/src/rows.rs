@@ -530,7 +530,8 @@ impl<'a, W: Write> RowWriter<'a, W> {
         if layout.format == RowFormat::Csv && layout.has_header {
             let ttl = layout.ttl.as_deref().unwrap_or_default();
             let mut head = Vec::new();
-            let (key, value) = (layout.key.as_bytes(), layout.value.as_bytes());
+            let key = layout.key.as_bytes();
+            let value = layout.value.as_bytes();
             layout.write_record(&mut head, key, value, ttl.as_bytes())?;
             writer.put(&head)?;
         }

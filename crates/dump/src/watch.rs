@@ -110,7 +110,8 @@ async fn run(
         client.scheduler().remove_gc_barrier(&barrier_name(name)).await?;
         return Ok(ExitStatus::Done);
     }
-    let (mut watch, mut after) = (client.watch(range.clone()), args.after.map(Timestamp));
+    let mut watch = client.watch(range.clone());
+    let mut after = args.after.map(Timestamp);
     let until = match args.until {
         None => Timestamp::MAX,
         Some(WatchEnd::At(ts)) => ts,
@@ -224,7 +225,8 @@ impl FeedPrinter {
     fn print_pair(&self, ts: Timestamp, pair: &KvPair, out: &mut Output) -> std::io::Result<()> {
         let KvPair { key, value } = pair;
         out.answer(&EventLine::Snapshot { ts: ts.0, pair: PairLine(key, Some(value)) }, || {
-            let (key, value) = (self.encoding.show(key.as_bytes()), self.encoding.show(value));
+            let key = self.encoding.show(key.as_bytes());
+            let value = self.encoding.show(value);
             format!("{ts}\tsnapshot\t{key}\t{value}")
         })
     }

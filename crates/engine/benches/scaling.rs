@@ -25,7 +25,8 @@ const KEYS: u64 = 32_000 * KEYS_PER_TABLE;
 const TABLE_DELAY: Duration = Duration::from_millis(30);
 
 fn main() -> Result<(), EngineError> {
-    let (directory, random) = (tempfile::tempdir().expect("makes a directory"), &mut 1);
+    let directory = tempfile::tempdir().expect("makes a directory");
+    let random = &mut 1;
     let engine = open(directory.path(), 2, Duration::ZERO)?;
     engine.upgrade_format()?;
     // Tables get their full size once the tree has some. Four runs make a backlog above them.
@@ -46,7 +47,8 @@ fn main() -> Result<(), EngineError> {
     for threads in [2, 4, 8, 16, 32] {
         let began = Instant::now();
         let engine = open(directory.path(), threads, TABLE_DELAY)?;
-        let (open_ms, began) = (began.elapsed().as_millis(), Instant::now());
+        let open_ms = began.elapsed().as_millis();
+        let began = Instant::now();
         while began.elapsed() < 100 * TABLE_DELAY {
             overwrite(&engine, KEYS_PER_TABLE, random)?;
             sleep(30 * TABLE_DELAY / threads as u32);
@@ -59,7 +61,8 @@ fn main() -> Result<(), EngineError> {
     }
 
     // The first round works off the backlog, and fills the upper levels.
-    let (engine, mut written) = (open(directory.path(), 2, Duration::ZERO)?, [0; 2]);
+    let engine = open(directory.path(), 2, Duration::ZERO)?;
+    let mut written = [0; 2];
     for written in &mut written {
         for _ in 0..200 {
             overwrite(&engine, 4 * KEYS_PER_TABLE, random)?;

@@ -26,7 +26,9 @@ fn main() {
     // Cargo adds `--bench`.
     let numbers: Vec<u64> = env::args().filter_map(|arg| arg.parse().ok()).collect();
     let given = |place: usize, otherwise| numbers.get(place).copied().unwrap_or(otherwise);
-    let (live, rate, seconds) = (given(0, 512), given(1, 8), given(2, 100));
+    let live = given(0, 512);
+    let rate = given(1, 8);
+    let seconds = given(2, 100);
     let keys = live * 1_000_000 / VALUE as u64;
 
     let directory = tempfile::tempdir().expect("makes a directory");
@@ -42,8 +44,12 @@ fn main() {
     let least = size(directory.path());
     println!("{keys} keys, {least} bytes; {rate} MB/s for {seconds} s");
 
-    let (started, written) = (Instant::now(), written_bytes());
-    let (mut updates, mut second, mut largest, mut sum) = (0, 0, 0.0_f64, 0.0);
+    let started = Instant::now();
+    let written = written_bytes();
+    let mut updates = 0;
+    let mut second = 0;
+    let mut largest = 0.0_f64;
+    let mut sum = 0.0;
     while second < seconds {
         let due = updates * VALUE as u64 / rate;
         let early = Duration::from_micros(due).saturating_sub(started.elapsed());

@@ -133,15 +133,20 @@ mod tests {
     /// Offers a rate in MiB/s to an engine that stalls at a backlog of 1 GiB, and works it off in
     /// steps of 64 MiB. Returns the rate and the pressure of each second.
     fn simulate(offered: f64, capacity: impl Fn(u64) -> f64) -> Vec<(f64, f64)> {
-        let (mut throttle, mut now) = (WriteThrottle::new(RATE_MIN), Moment::default());
-        let (mut backlog, mut progress, mut seconds) = (0.0_f64, 0.0, vec![(0.0, 0.0); 300]);
+        let mut throttle = WriteThrottle::new(RATE_MIN);
+        let mut now = Moment::default();
+        let mut backlog = 0.0_f64;
+        let mut progress = 0.0;
+        let mut seconds = vec![(0.0, 0.0); 300];
         while let Some(second) = seconds.get_mut(now.elapsed().as_secs() as usize) {
             let wait = throttle.admit(1 << 18, backlog / 1024.0, now, Duration::MAX).unwrap();
             let step = wait.max(Duration::from_secs_f64(0.25 / offered));
             progress += capacity(now.elapsed().as_secs()) * step.as_secs_f64();
-            (now, backlog) = (now + step, backlog + 0.25);
+            now = now + step;
+            backlog += 0.25;
             if progress >= 64.0 {
-                (progress, backlog) = (progress - 64.0, (backlog - 64.0).max(0.0));
+                progress -= 64.0;
+                backlog = (backlog - 64.0).max(0.0);
             }
             *second = (second.0 + 0.25, backlog / 1024.0);
         }
@@ -168,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_refused_write_costs_later_ones_nothing() {
-        let (mut throttle, second) = (WriteThrottle::new(RATE_MIN), Duration::from_secs(1));
+        let mut throttle = WriteThrottle::new(RATE_MIN);
+        let second = Duration::from_secs(1);
         let mut admit =
             |at| throttle.admit(16 * MIB as usize, 0.55, Moment::after_start(at), second);
         let waits = [1, 1, 1, 3].map(|at| admit(at * second));

@@ -168,7 +168,8 @@ impl Shared {
         let seqno = legacy.map(|table| table.highest_seqno()).max().unwrap_or(0) + 1;
         let versions = VersionSet::new(version);
         let active = Memtable::new(0, &store.options);
-        let (memtables, version) = (vec![active.clone()], versions.current.clone());
+        let memtables = vec![active.clone()];
+        let version = versions.current.clone();
         Self {
             flush_lock: Mutex::default(),
             compaction_lock: RwLock::default(),
@@ -257,7 +258,8 @@ impl Shared {
 
     /// Updates all that depends on the current version.
     fn announce(&self, versions: &VersionSet, flushed_bytes: u64) {
-        let (store, usage) = (&self.store, &versions.usage);
+        let store = &self.store;
+        let usage = &versions.usage;
         let reserved = store.legacy_cache.reserved(usage.legacy_bytes);
         if store.reserved_cache.swap(reserved, Ordering::Relaxed) != reserved {
             store.cache.set_capacity(store.options.cache_bytes - reserved);
@@ -333,7 +335,8 @@ impl Engine for TreeEngine {
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
-        let (view, span) = (self.shared.views.current(), KeySpan::of(cf, range));
+        let view = self.shared.views.current();
+        let span = KeySpan::of(cf, range);
         approximate_size::approximate(view.version.levels_of(&span.start), &span)
     }
 

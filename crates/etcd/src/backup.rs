@@ -94,7 +94,8 @@ pub fn save(view: &MvccView, file: &mut (impl Read + Write + Seek)) -> BackupRes
 }
 
 fn save_versions(view: &MvccView, bolt: &mut BoltWriter<impl Write + Seek>) -> BackupResult<()> {
-    let (mut revision, mut position) = (0, 0);
+    let mut revision = 0;
+    let mut position = 0;
     let mut save = |change: LoggedChange| {
         position = if change.revision == revision { position + 1 } else { 0 };
         revision = change.revision;
@@ -104,7 +105,8 @@ fn save_versions(view: &MvccView, bolt: &mut BoltWriter<impl Write + Seek>) -> B
         Ok(true)
     };
     // Versions from before the compaction have no change log, so their keys are sorted here.
-    let (compacted, mut old) = (view.state.compacted, Vec::new());
+    let compacted = view.state.compacted;
+    let mut old = Vec::new();
     view.scan(&KeyRange::ALL, compacted, &mut |version| {
         old.extend(
             (version.mod_revision < compacted)
@@ -175,7 +177,8 @@ pub fn restore(
     let size = file.seek(io::SeekFrom::End(0))?;
     let mut bolt = BoltReader::open(file, size)?;
     restore_versions(&mut bolt, engine)?;
-    let (mut state, mut batch) = (MvccView::open(engine.snapshot())?.state, WriteBatch::new());
+    let mut state = MvccView::open(engine.snapshot())?.state;
+    let mut batch = WriteBatch::new();
     bolt.bucket("meta", |key, value| {
         if key.ends_with(b"CompactRev") {
             state.compacted = state.compacted.max(number(&value)?);
@@ -282,7 +285,9 @@ fn number(bytes: &[u8]) -> BackupResult<i64> {
 /// Hashes the first bytes of a file, and leaves its position after them.
 fn checksum(file: &mut (impl Read + Seek), size: u64) -> io::Result<[u8; 32]> {
     file.rewind()?;
-    let (mut hasher, mut content, mut buffer) = (Sha256::new(), file.take(size), vec![0; 1 << 16]);
+    let mut hasher = Sha256::new();
+    let mut content = file.take(size);
+    let mut buffer = vec![0; 1 << 16];
     loop {
         match content.read(&mut buffer)? {
             0 => return Ok(hasher.finalize().into()),

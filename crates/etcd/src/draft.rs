@@ -128,7 +128,8 @@ impl Draft {
     /// Adds a change of a backup, with its own revision. It replaces an earlier change of the key
     /// in that revision: etcd lets a transaction put a key and delete an open range over it.
     pub(crate) fn replay(&mut self, version: KeyValue, is_delete: bool) -> EtcdResult<()> {
-        let (key, revision) = (version.key.clone(), version.mod_revision);
+        let key = version.key.clone();
+        let revision = version.mod_revision;
         // `etcdutl --bump-revision` leaves a version without a key.
         if !key.is_empty() {
             let version = (!is_delete).then_some(version);
@@ -304,7 +305,9 @@ impl Draft {
         delete: &DeleteRangeRequest,
         run: &mut TxnRun<'_>,
     ) -> EtcdResult<DeleteRangeResponse> {
-        let (mut changes, mut prev_kvs, mut size) = (Vec::new(), Vec::new(), self.size);
+        let mut changes = Vec::new();
+        let mut prev_kvs = Vec::new();
+        let mut size = self.size;
         self.scan(&delete.key, &delete.range_end, &mut |previous| {
             if delete.prev_kv {
                 run.count(&previous)?;

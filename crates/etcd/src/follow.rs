@@ -93,7 +93,8 @@ impl EtcdMember {
                     return;
                 }
                 if view.migration() != known {
-                    (known, known_since) = (view.migration(), self.clock.now());
+                    known = view.migration();
+                    known_since = self.clock.now();
                     if let Some(error) = view.follow_failure() {
                         tracing::error!("{error}");
                     }

@@ -85,7 +85,8 @@ impl Draft {
     pub(crate) fn sweep(&mut self) -> EtcdResult<()> {
         // Under load the share grows with the batch, so that the sweep outruns the writers.
         let size_max = self.records.size() + SWEEP_SIZE + self.size().min(BATCH_SIZE) / 4;
-        let (compacted, all) = (self.state.compacted, change_logs(self.state.swept, i64::MAX));
+        let compacted = self.state.compacted;
+        let all = change_logs(self.state.swept, i64::MAX);
         let start = all.start().clone().max(successor(&self.state.sweep_cursor));
         let rest = KeyRange::new(start, all.end().clone()).unwrap_or(KeyRange::EMPTY);
         let mut logs = self.view.snapshot.iter(META, &rest, Order::Forward);
@@ -93,7 +94,8 @@ impl Draft {
             let next = logs.next()?.map(|(key, log)| ChangeLog::decode(log).map(|it| (key, it)));
             let is_due = |log: &ChangeLog| log.changes.iter().any(|it| it.revision <= compacted);
             let Some((key, mut log)) = next.transpose()?.filter(|(_, log)| is_due(log)) else {
-                (self.state.swept, self.state.sweep_cursor) = (compacted, Bytes::new());
+                self.state.swept = compacted;
+                self.state.sweep_cursor = Bytes::new();
                 break;
             };
             for change in &mut log.changes {

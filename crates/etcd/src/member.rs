@@ -248,7 +248,8 @@ impl EtcdMember {
         if self.has_caught_up.load(Ordering::Acquire)
             || self.options.flaws.has(EtcdFlaw::ServedBeforeCatchUp)
         {
-            let (floor, view) = (self.acknowledged.load(Ordering::Acquire), self.local_view()?);
+            let floor = self.acknowledged.load(Ordering::Acquire);
+            let view = self.local_view()?;
             // The peer is checked after the read: the data of a removed member is deleted.
             if view.state.sequence >= floor && self.peer().is_some() {
                 return Ok(view);

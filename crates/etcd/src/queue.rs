@@ -129,7 +129,8 @@ impl CommandQueue {
             select(pin!(self.wait_for(expected)), pin!(delay)).await;
         }
         let mut state = self.state();
-        let (mut batch, before) = (VecDeque::new(), state.size);
+        let mut batch = VecDeque::new();
+        let before = state.size;
         state.has_tick = false;
         while batch.len() < BATCH_COMMANDS_MAX
             && before - state.size < BATCH_SIZE

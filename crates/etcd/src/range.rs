@@ -22,8 +22,8 @@ use encoded::StoredVersion;
 impl MvccView {
     /// Executes a range request.
     pub fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
-        let (revision, RangeRequest { key, range_end, .. }) =
-            (self.readable(request.revision)?, request);
+        let revision = self.readable(request.revision)?;
+        let RangeRequest { key, range_end, .. } = request;
         let scan = |visit: VersionVisitor<'_>| {
             if range_end.is_empty() {
                 self.get(key, revision)?.map(visit).transpose().map(drop)
@@ -44,7 +44,8 @@ impl MvccView {
             return Ok(false);
         }
         let keys = span(&request.key, &request.range_end);
-        let (mut stored, mut size) = (self.snapshot.iter(LATEST, &keys, Order::Forward), 0);
+        let mut stored = self.snapshot.iter(LATEST, &keys, Order::Forward);
+        let mut size = 0;
         while size <= SHORT_LIST_SIZE
             && let Some((key, version)) = stored.next()?
         {
@@ -128,7 +129,10 @@ pub(crate) fn collect(
         }
         kvs.truncate(limit);
     };
-    let (mut kvs, mut seen, mut matching, mut size) = (Vec::new(), 0, 0, 0);
+    let mut kvs = Vec::new();
+    let mut seen = 0;
+    let mut matching = 0;
+    let mut size = 0;
     let mut first_left_out = None;
     scan(&mut |mut version| {
         let is_match = passes_filters(request, &version);
@@ -145,7 +149,8 @@ pub(crate) fn collect(
         }
         if !needs_values {
             // A slice of the key would keep the block with the value in memory.
-            (version.key, version.value) = (Bytes::copy_from_slice(&version.key), Bytes::new());
+            version.key = Bytes::copy_from_slice(&version.key);
+            version.value = Bytes::new();
         }
         size += size_of(&version);
         kvs.push(version);

@@ -155,8 +155,8 @@ impl<'a> Sequencer<'a> {
         while let Some(entry) = entries.next() {
             let entry = entry?;
             // Backpressure: many short delays instead of a write stall of seconds.
-            let (clock, pressure) =
-                (&self.member.clock, self.member.router.engine().write_pressure());
+            let clock = &self.member.clock;
+            let pressure = self.member.router.engine().write_pressure();
             let delay = self.throttle.admit(entry.size(), pressure, clock.now(), Duration::MAX);
             if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
                 self.pipeline.answer_during(clock.sleep(delay)).await?;
@@ -207,7 +207,8 @@ impl<'a> Sequencer<'a> {
     async fn view(&mut self) -> EtcdResult<MvccView> {
         // The writes in flight are listed before the snapshot is taken. A batch that is applied in
         // between is then in both, and otherwise could be in neither.
-        let (replica, in_flight) = (self.member.replica(false)?, self.pipeline.writes());
+        let replica = self.member.replica(false)?;
+        let in_flight = self.pipeline.writes();
         let view = self.pipeline.answer_during(replica.read_view()).await?;
         let snapshot = view.map_err(|_| EtcdError::NOT_LEADER)?.snapshot;
         // Checked after the read: another member may have led in between.

@@ -121,7 +121,8 @@ impl MvccView {
             Ok(Some((decode_version(key, stored)?, replaced_at)))
         };
         // Both advance in step, so that a page of a list reads only the history of its own keys.
-        let (mut new, mut old) = (next_current()?, next_old()?);
+        let mut new = next_current()?;
+        let mut old = next_old()?;
         loop {
             let is_first =
                 |(it, _): &mut (KeyValue, i64)| new.as_ref().is_none_or(|new| it.key <= new.key);
@@ -147,7 +148,8 @@ impl MvccView {
         revision: i64,
         size_min: usize,
     ) -> EtcdResult<Vec<KeyValue>> {
-        let (mut page, mut size) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut size = 0;
         self.scan(keys, self.readable(revision)?, &mut |version| {
             size += records::size_of(&version) as usize;
             page.push(version);

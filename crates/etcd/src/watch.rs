@@ -310,8 +310,10 @@ impl WatchStream {
         if let Some(past) = without_disk_reads(cached) {
             return past.map(|past| self.deliver_past(past));
         }
-        let (mut index, unsynced) = (self.index.clone(), self.unsynced.clone());
-        let (member, options) = (self.member.clone(), self.member.options.clone());
+        let mut index = self.index.clone();
+        let unsynced = self.unsynced.clone();
+        let member = self.member.clone();
+        let options = self.member.options.clone();
         let read = move || read.run(&mut index, &unsynced, &options);
         self.disk_read = Some(Box::pin(async move { member.blocking(read).await }));
         Ok(())
@@ -443,7 +445,8 @@ impl WatchStream {
     /// Takes the first response, or its next fragment.
     fn pop_response(&mut self) -> Option<WatchResponse> {
         let pending = self.outbox.front_mut()?;
-        let (mut response, mut size) = (pending.head.clone(), 0);
+        let mut response = pending.head.clone();
+        let mut size = 0;
         response.events.reserve_exact(pending.events.len().min(1024));
         while let Some(shared) = pending.events.front() {
             let prev_kv = shared.prev_kv.as_ref().filter(|_| pending.with_previous).cloned();

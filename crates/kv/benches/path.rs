@@ -200,7 +200,8 @@ impl BenchStore {
     }
 
     fn start(&mut self, job: &str) -> Pin<Box<dyn Future<Output = ()>>> {
-        let (executor, (key, ctx)) = (self.executor.clone(), self.next());
+        let executor = self.executor.clone();
+        let (key, ctx) = self.next();
         match job {
             "put" => {
                 let value = self.value.clone();

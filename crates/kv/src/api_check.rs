@@ -64,7 +64,8 @@ impl ApiCheck {
     pub fn check_stored_range(self, range: &KeyRange) -> Result<(), Refusal> {
         // An invalid bound decodes to an empty key, which is rejected where a prefix is required.
         let bound = |bound: &Bytes| EncodedKey(bound.clone()).decode().unwrap_or_default();
-        let (start, end) = (bound(range.start()), bound(range.end()));
+        let start = bound(range.start());
+        let end = bound(range.end());
         self.check_range(start.as_bytes(), end.as_bytes())
     }
 

@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_in_flight_writes_below_its_timestamp_only() {
-        let (in_flight, max_ts) = (InFlightWrites::default(), MaxTs::default());
+        let in_flight = InFlightWrites::default();
+        let max_ts = MaxTs::default();
         max_ts.raise(Timestamp(20));
         let write_guard = in_flight.begin(vec![key("b"), key("d")], Timestamp(10), &max_ts);
         assert_eq!(write_guard.min_commit_ts(), Timestamp(21));
@@ -223,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_commit_timestamp_is_above_the_start_timestamp() {
-        let (in_flight, max_ts) = (InFlightWrites::default(), MaxTs::default());
+        let in_flight = InFlightWrites::default();
+        let max_ts = MaxTs::default();
         let write_guard = in_flight.begin(vec![key("a")], Timestamp(10), &max_ts);
         assert_eq!(write_guard.min_commit_ts(), Timestamp(11));
     }

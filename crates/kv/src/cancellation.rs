@@ -31,7 +31,9 @@ struct Shared {
 
 impl CancellationToken {
     pub(crate) fn new(clock: Arc<dyn Clock>, deadline: Option<Moment>, caller: &Arc<()>) -> Self {
-        let (caller, steps, is_cancelled) = (Arc::downgrade(caller), 0.into(), false.into());
+        let caller = Arc::downgrade(caller);
+        let steps = 0.into();
+        let is_cancelled = false.into();
         Self { shared: Arc::new(Shared { clock, deadline, caller, steps, is_cancelled }) }
     }
 
@@ -113,7 +115,8 @@ mod tests {
             batch.put(Cf::Default, &key.to_be_bytes(), b"v");
         }
         engine.write(&batch).unwrap();
-        let (clock, caller) = (Arc::new(ManualClock::default()), Arc::new(()));
+        let clock = Arc::new(ManualClock::default());
+        let caller = Arc::new(());
         let deadline = Some(Moment::after_start(Duration::from_secs(1)));
         let token = CancellationToken::new(clock.clone(), deadline, &caller);
         let view = CancellableSnapshot { snapshot: engine.snapshot(), token };

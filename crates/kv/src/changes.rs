@@ -121,7 +121,8 @@ impl ReadCommand for ScanChangesCommand {
         if let Err(refusal) = checked.and_then(|()| self.check_imports(view)) {
             return Ok(Err(refusal));
         }
-        let (request, hints) = (&self.request, self.hints());
+        let request = &self.request;
+        let hints = self.hints();
         Ok(Ok(kiva_txn::scan_changes(view.snapshot, request, view.range, view.rules, hints)?))
     }
 }

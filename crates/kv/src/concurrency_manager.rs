@@ -338,7 +338,9 @@ impl ConcurrencyManager {
 
     /// Scans the locks of a region in the background.
     fn scan_locks(&self, region: &Region, id: LockScanId) -> RegionScan {
-        let (manager, region, range) = (self.clone(), region.id, region.range.clone());
+        let manager = self.clone();
+        let range = region.range.clone();
+        let region = region.id;
         RegionScan(Box::new(move |engine| {
             let found = OldestLocks::scan_region(engine, &range)?;
             if let Some(leader) = manager.leader_regions().get_mut(&region) {
@@ -376,7 +378,8 @@ impl RegionObserver for ConcurrencyManager {
             RegionEvent::Shrunk { region, version }
             | RegionEvent::Flashback { region, version } => {
                 if let Some(leader) = self.leader_regions().get_mut(&region) {
-                    (leader.locks, leader.split_version) = (OldestLocks::unknown(), version);
+                    leader.locks = OldestLocks::unknown();
+                    leader.split_version = version;
                     // Before a split the locks were moved to the log.
                     self.update_counted(&mut leader.memory_locks, |locks| {
                         *locks = MemoryLocks::default()
@@ -388,7 +391,8 @@ impl RegionObserver for ConcurrencyManager {
             // timestamp.
             RegionEvent::Grown { region } => {
                 if let Some(leader) = self.leader_regions().get_mut(&region) {
-                    (leader.locks, leader.is_max_ts_synced) = (OldestLocks::unknown(), false);
+                    leader.locks = OldestLocks::unknown();
+                    leader.is_max_ts_synced = false;
                 }
             }
             // Raised in advance, so that calculated commits are not rejected because of this

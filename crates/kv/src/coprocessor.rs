@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_lookup_gets_neither_a_locked_row_nor_one_of_another_region() {
-        let (engine, start_ts) = (MemoryEngine::new(), Timestamp(1));
+        let engine = MemoryEngine::new();
+        let start_ts = Timestamp(1);
         let keys = ["committed", "locked", "outside"].map(Key::from);
         let put =
             |key| Mutation { key, op: MutationOp::Put("row".into()), assertion: <_>::default() };

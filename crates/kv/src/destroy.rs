@@ -47,7 +47,8 @@ impl Executor {
         while let Some(range) = remaining.take().filter(|range| !range.is_empty()) {
             // A large table takes minutes. While the pool reads a chunk, the caller's thread serves
             // its connections. The latches come afterwards, as the job may wait behind long reads.
-            let (api, view) = (self.api(), self.router().engine().snapshot());
+            let api = self.api();
+            let view = self.router().engine().snapshot();
             let read_chunk = self.run_blocking(move || {
                 let mut batch = WriteBatch::new();
                 delete_family_chunk(api, &*view, cf, &range, &mut batch).map(|rest| (batch, rest))

@@ -497,7 +497,9 @@ impl Executor {
         view: &ReadView,
         max_ts: Timestamp,
     ) -> BoxFuture<'_, Result<Decided<C>, Error>> {
-        let (shared, view, rules) = (self.shared.clone(), view.clone(), ctx.rules.clone());
+        let shared = self.shared.clone();
+        let view = view.clone();
+        let rules = ctx.rules.clone();
         let deciding = self.run_blocking(move || {
             let view = RegionView { max_ts, ..shared.region_view(&view, &rules) };
             let outcome = decide(&command, view);
@@ -577,7 +579,8 @@ impl Shared {
         if size == 0 {
             return Ok(None);
         }
-        let (now, pressure) = (self.clock.now(), self.router.engine().write_pressure());
+        let now = self.clock.now();
+        let pressure = self.router.engine().write_pressure();
         let until = ctx.deadline.into_iter().fold(now + FLOW_CONTROL_WAIT_MAX, Ord::min);
         let delay = self.flow_control.admit(size + PAIR_MEMORY, pressure, now, until)?;
         Ok((!delay.is_zero()).then(|| self.clock.sleep(delay)))

@@ -62,7 +62,8 @@ impl GcWorker {
             if applied.is_some() && self.clean_regions.get(&region.id) == applied.as_ref() {
                 continue;
             }
-            let (mut remaining, mut has_future_garbage) = (Some(region.range.clone()), false);
+            let mut remaining = Some(region.range.clone());
+            let mut has_future_garbage = false;
             while let Some(range) = remaining.clone() {
                 let router = router.clone();
                 let step = move || {

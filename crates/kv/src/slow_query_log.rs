@@ -144,7 +144,8 @@ impl CommandTimer<'_> {
     pub(crate) fn enter_stage_at(&mut self, stage: CommandStage, at: Moment) {
         let at_us = as_us(at.elapsed());
         self.times.add(self.stage, at_us.saturating_sub(self.since_us));
-        (self.stage, self.since_us) = (stage, at_us);
+        self.stage = stage;
+        self.since_us = at_us;
     }
 
     /// Sets the size of the response.

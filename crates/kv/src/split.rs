@@ -28,7 +28,8 @@ impl Executor {
         keys: &[Key],
     ) -> Result<Vec<Region>, Error> {
         let replica = self.router().replica(&ctx.request_context(false))?;
-        let (region, version) = (replica.region().id, replica.region().epoch.version);
+        let region = replica.region().id;
+        let version = replica.region().epoch.version;
         let stored = keys.iter().map(|key| self.api().stored(mode, key).0).collect();
         Ok(self.router().split(region, version, stored).await?)
     }

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_difference_has_the_later_values_only() {
-        let (earlier, later) = (of([5, 500]), of([7, 70_000]));
+        let earlier = of([5, 500]);
+        let later = of([7, 70_000]);
         let both: HistogramSnapshot = [earlier, later].into_iter().sum();
         assert_eq!((both.count(), both.sum), (4, 70_512));
         assert_eq!(both.since(&earlier), later);

@@ -84,7 +84,8 @@ impl StoreLock {
 
 /// Returns the start of a sample, later by what one reading of the clock costs.
 fn start_ns() -> i64 {
-    let (first, second) = (thread_cpu_ns(), thread_cpu_ns());
+    let first = thread_cpu_ns();
+    let second = thread_cpu_ns();
     second + (second - first)
 }
 

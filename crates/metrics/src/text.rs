@@ -106,7 +106,8 @@ impl MetricFamily<'_> {
     }
 
     fn line(&mut self, suffix: &str, labels: Labels<'_>, value: impl SampleValue) {
-        let (text, name) = (&mut *self.text, self.name);
+        let text = &mut *self.text;
+        let name = self.name;
         if let Some((kind, help)) = self.header.take() {
             text.push(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
         }
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn buckets_are_cumulative_and_in_seconds() {
-        let (mut text, histogram) = (MetricsText::default(), AtomicHistogram::default());
+        let mut text = MetricsText::default();
+        let histogram = AtomicHistogram::default();
         for us in [10, 11, 100_000_000] {
             histogram.record(us);
         }

@@ -28,8 +28,10 @@ pub struct OwnedSetting(
 impl ClusterOptions {
     /// Refuses settings that would be ignored.
     pub fn validate(&self) -> Result<(), OwnedSetting> {
-        let (scheduler, store) = (SchedulerConfig::default(), StoreConfig::default());
-        let (given, stores) = (&self.config.scheduler, &self.config.store);
+        let scheduler = SchedulerConfig::default();
+        let store = StoreConfig::default();
+        let given = &self.config.scheduler;
+        let stores = &self.config.store;
         let fields = [
             ("scheduler.name", given.name != scheduler.name),
             ("scheduler.data-dir", given.data_dir != scheduler.data_dir),

@@ -120,7 +120,8 @@ impl<T: HttpTransport> Calls<T> {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<M, R>::default());
+        let path = PathAndQuery::from_static(path);
+        let codec = ProstCodec::<M, R>::default();
         self.grpc().await?.server_streaming(request, path, codec).await
     }
 
@@ -134,7 +135,8 @@ impl<T: HttpTransport> Calls<T> {
         S: Stream<Item: Message + 'static> + Send + 'static,
         R: Message + Default + 'static,
     {
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
+        let path = PathAndQuery::from_static(path);
+        let codec = ProstCodec::default();
         self.grpc().await?.client_streaming(request, path, codec).await
     }
 
@@ -148,7 +150,8 @@ impl<T: HttpTransport> Calls<T> {
         S: Stream<Item: Message + 'static> + Send + 'static,
         R: Message + Default + 'static,
     {
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
+        let path = PathAndQuery::from_static(path);
+        let codec = ProstCodec::default();
         self.grpc().await?.streaming(request, path, codec).await
     }
 }

@@ -62,7 +62,9 @@ async fn missing_methods_return_unimplemented() {
     let mut tikv = TikvServer::new(Silent);
     let mut pd = PdServer::new(Silent);
     let mut keyspace = KeyspaceServer::new(Silent);
-    let (stores, schedulers, keyspaces) = (paths("tikvpb"), paths("pdpb"), paths("keyspacepb"));
+    let stores = paths("tikvpb");
+    let schedulers = paths("pdpb");
+    let keyspaces = paths("keyspacepb");
     assert!(stores.len() > 50 && schedulers.len() > 30 && keyspaces.len() == 4);
     for path in stores {
         assert_eq!(call(&mut tikv, &path).await, Some(Code::Unimplemented), "{path}");

@@ -155,7 +155,8 @@ impl Cluster {
         let ids: Vec<NodeId> = (1..=NODES).filter_map(NodeId::new).collect();
         let members = Membership::new(ids.iter().copied(), []);
         let (notify, notifications) = channel();
-        let (mut inboxes, mut receivers) = (BTreeMap::new(), BTreeMap::new());
+        let mut inboxes = BTreeMap::new();
+        let mut receivers = BTreeMap::new();
         for &id in &ids {
             let (sender, receiver) = channel();
             inboxes.insert(id, sender);

@@ -229,7 +229,8 @@ impl RaftLog {
             return self.append_below_commit(&slice);
         }
         if !self.contains(slice.previous()) {
-            let (index, term) = (slice.previous().index, slice.previous().term);
+            let index = slice.previous().index;
+            let term = slice.previous().term;
             return AppendResult::Rejected { hint: self.find_conflict_by_term(index, term) };
         }
         AppendResult::Matched(self.append_new(slice.entries(), slice.last()))
@@ -243,7 +244,8 @@ impl RaftLog {
             return AppendResult::Matched(self.committed());
         }
         let known = self.commit.since(slice.previous().index) as usize;
-        let (theirs, ours) = (slice.entries()[known - 1].id(), self.committed());
+        let theirs = slice.entries()[known - 1].id();
+        let ours = self.committed();
         assert!(theirs == ours, "a leader has {theirs} where {ours} was committed");
         let rest = slice.entries().part(known, slice.entries().len());
         AppendResult::Matched(self.append_new(&rest, slice.last()))

@@ -357,7 +357,8 @@ mod tests {
     }
 
     fn joint(changes: &[Change]) -> MembershipChange {
-        let (changes, leave) = (changes.to_vec(), Leave::OnRequest);
+        let changes = changes.to_vec();
+        let leave = Leave::OnRequest;
         MembershipChange::Joint { changes, leave, context: Bytes::new() }
     }
 
@@ -372,7 +373,8 @@ mod tests {
     /// Covers DD-conf-simple-safety.
     #[test]
     fn a_simple_change_moves_one_voter_and_never_the_last() {
-        let (add, remove) = (Change::AddVoter(id(5)), Change::Remove(id(1)));
+        let add = Change::AddVoter(id(5));
+        let remove = Change::Remove(id(1));
         let after = three().changed(&simple(&[add])).unwrap();
         assert_eq!(after, Membership::new(ids(&[1, 2, 3, 5]), ids(&[4])));
         let two = three().changed(&simple(&[add, remove]));

@@ -71,7 +71,8 @@ impl Node {
         config.check()?;
         let initial = store.initial_state()?;
         let applied = initial.applied.max(config.applied);
-        let (first, last) = (store.first_index(), store.last().index);
+        let first = store.first_index();
+        let last = store.last().index;
         if applied > last {
             return Err(OpenError::AppliedBeyondLog { applied, last });
         }
@@ -207,10 +208,13 @@ impl Node {
     /// `bytes` may be in flight to each follower, and as many being applied. An append, the
     /// committed entries of a [`Ready`], and the cache have a sixteenth each.
     pub fn set_window(&mut self, bytes: usize) {
-        let (config, part) = (&mut self.state.config, (bytes / 16).max(1));
-        (config.inflight_bytes_max, config.applying_bytes_max) = (bytes, bytes);
-        (config.append_bytes_max, config.apply_bytes_max, config.tail_bytes_max) =
-            (part, part, part);
+        let config = &mut self.state.config;
+        let part = (bytes / 16).max(1);
+        config.inflight_bytes_max = bytes;
+        config.applying_bytes_max = bytes;
+        config.append_bytes_max = part;
+        config.apply_bytes_max = part;
+        config.tail_bytes_max = part;
     }
 
     /// Transfers leadership to a voter. On the leader, its own id abandons a transfer in progress.

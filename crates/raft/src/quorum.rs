@@ -34,7 +34,8 @@ pub(crate) fn majority_value(numbers: &mut [u64]) -> u64 {
         1 => numbers[0],
         2 => numbers[0].min(numbers[1]),
         3 => {
-            let (low, high) = (numbers[0].min(numbers[1]), numbers[0].max(numbers[1]));
+            let low = numbers[0].min(numbers[1]);
+            let high = numbers[0].max(numbers[1]);
             low.max(high.min(numbers[2]))
         }
         count => {

@@ -207,7 +207,8 @@ impl State {
     pub(crate) fn draw_timeout(&mut self) -> u32 {
         let ticks = self.config.election_ticks;
         let (place, count) = self.timeout_slot().unwrap_or((0, 1));
-        let (begin, end) = (ticks * place / count, ticks * (place + 1) / count);
+        let begin = ticks * place / count;
+        let end = ticks * (place + 1) / count;
         self.rng.draw(ticks + begin, ticks + end.max(begin + 1))
     }
 

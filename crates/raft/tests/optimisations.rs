@@ -65,7 +65,8 @@ impl DelayedGroup {
         mut request: impl FnMut(&mut Group, usize),
         done: impl Fn(&Group) -> usize,
     ) -> Cost {
-        let (sent, before) = (self.group.sent.len(), done(&self.group));
+        let sent = self.group.sent.len();
+        let before = done(&self.group);
         let mut waits = Vec::new();
         for step in 0.. {
             if step < STEPS {

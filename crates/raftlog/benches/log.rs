@@ -46,7 +46,8 @@ struct Subject {
 impl Subject {
     fn new() -> Self {
         let opened = Log::open(Arc::new(NullDisk), Options::default()).expect("nothing is there");
-        let (payload, next) = (Bytes::from(vec![7; 256]), Index(1));
+        let payload = Bytes::from(vec![7; 256]);
+        let next = Index(1);
         Self { log: opened.log, payload, next }
     }
 

@@ -155,7 +155,8 @@ impl LogBatch {
         moved: &[RewrittenEntry],
     ) {
         let RewrittenState { start, hard_state, damage, truncations } = state;
-        let (rewritten_start, item) = (Some(start), RegionItem::of(region));
+        let rewritten_start = Some(start);
+        let item = RegionItem::of(region);
         self.push_item(
             RegionItem { rewritten_start, hard_state, damage, ..item },
             moved.len(),

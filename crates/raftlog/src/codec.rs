@@ -291,7 +291,10 @@ pub fn decode_membership(input: &mut Input) -> Result<Membership, DecodeError> {
         let count = input.count(1, WHAT)?;
         (0..count).map(|_| decode_node_id(input)).collect()
     };
-    let (voters, outgoing, learners, next) = (list()?, list()?, list()?, list()?);
+    let voters = list()?;
+    let outgoing = list()?;
+    let learners = list()?;
+    let next = list()?;
     let leave = match input.byte(WHAT)? {
         0 => Leave::Automatic,
         1 => Leave::OnRequest,

@@ -87,7 +87,9 @@ impl SegmentHeader {
         if bytes[7] != LOG_FORMAT || crc32fast::hash(&bytes[12..]) != u32_at(bytes, 8) {
             return DecodedHeader::Bad;
         }
-        let (number, base, dropped) = (u32_at(bytes, 12), u64_at(bytes, 16), u32_at(bytes, 24));
+        let number = u32_at(bytes, 12);
+        let base = u64_at(bytes, 16);
+        let dropped = u32_at(bytes, 24);
         DecodedHeader::Header(Self { number, base, dropped })
     }
 }
@@ -235,7 +237,8 @@ pub(crate) struct FooterEntry {
 /// Decodes the first entry of a footer and removes it.
 pub(crate) fn decode_footer_entry(footer: &mut Bytes) -> Option<FooterEntry> {
     let head = footer.get(..FOOTER_ENTRY)?;
-    let (offset, size) = (u32_at(head, 0), u32_at(head, 4) as usize);
+    let offset = u32_at(head, 0);
+    let size = u32_at(head, 4) as usize;
     let payload_size = u32_at(head, 8);
     if footer.len() < FOOTER_ENTRY + size {
         return None;
@@ -501,7 +504,9 @@ impl<'a> EntryRuns<'a> {
         let count = varint(rest)?;
         let before = *rest;
         for _ in 0..count {
-            let (first, term, count) = (varint(rest)?, varint(rest)?, varint(rest)?);
+            let first = varint(rest)?;
+            let term = varint(rest)?;
+            let count = varint(rest)?;
             first.checked_add(count).ok_or(DecodeError::Malformed(DIRECTORY))?;
             let mut term = Term(term);
             for _ in 0..count {
@@ -517,12 +522,15 @@ impl<'a> EntryRuns<'a> {
                 return Ok(None);
             }
             let rest = &mut self.rest;
-            (self.next, self.term) = (Index(varint(rest)?), Term(varint(rest)?));
+            self.next = Index(varint(rest)?);
+            self.term = Term(varint(rest)?);
             self.left = varint(rest)?;
         }
         let slot = decode_slot(self.term, &mut self.rest)?;
         let index = self.next;
-        (self.left, self.next, self.term) = (self.left - 1, index.next(), slot.term);
+        self.left -= 1;
+        self.next = index.next();
+        self.term = slot.term;
         Ok(Some((index, slot)))
     }
 }
@@ -552,7 +560,8 @@ fn entry_id(rest: &mut &[u8]) -> Result<EntryId, DecodeError> {
 }
 
 fn hard_state(rest: &mut &[u8]) -> Result<HardState, DecodeError> {
-    let (term, vote) = (Term(varint(rest)?), NodeId::new(varint(rest)?));
+    let term = Term(varint(rest)?);
+    let vote = NodeId::new(varint(rest)?);
     Ok(HardState { term, vote, commit: Index(varint(rest)?) })
 }
 

@@ -264,7 +264,8 @@ impl<'a> SegmentPart<'a> {
         let Range { start, end } = self.range;
         let whole =
             || read_at(self.segment, start as u64, end.min(self.segment.size as usize) - start);
-        let (offset, size) = (slot.offset as usize, slot.size() as usize);
+        let offset = slot.offset as usize;
+        let size = slot.size() as usize;
         match self.contents.get_or_init(whole) {
             Some(contents) if offset + size <= start + contents.len() => {
                 Some(contents.slice(offset - start..offset - start + size))

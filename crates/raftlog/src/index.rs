@@ -61,7 +61,8 @@ impl IndexSlot {
 
     /// Converts to the form that a directory has.
     pub(crate) fn run_slot(&self) -> RunSlot {
-        let (kind, size) = (self.kind(), self.size());
+        let kind = self.kind();
+        let size = self.size();
         RunSlot { term: self.term, kind, size, checksum: self.checksum }
     }
 
@@ -215,7 +216,8 @@ impl RegionIndex {
             return if item.is_removed { 0 } else { self.sequence };
         }
         if let Some(first) = first {
-            let (region, end) = (item.region, item.start.unwrap_or_else(|| self.last()).index);
+            let region = item.region;
+            let end = item.start.unwrap_or_else(|| self.last()).index;
             assert!(
                 first <= end.next(),
                 "region {region}: entries from {first} on, but the log ends at {end}"
@@ -342,7 +344,8 @@ impl RegionIndex {
         self.truncate(Index::ZERO, delta);
         delta.move_item(&mut self.hard_state_segment, 0);
         delta.move_item(&mut self.start_segment, 0);
-        let (truncations, unreadable_count) = (self.truncations + 1, self.unreadable_count);
+        let truncations = self.truncations + 1;
+        let unreadable_count = self.unreadable_count;
         *self = Self { truncations, unreadable_count, ..Self::default() };
     }
 

@@ -119,7 +119,8 @@ pub fn inspect(
         inspection.known_durable =
             inspection.known_durable.max(Position(used.base())).max(Position(used.scan.synced));
         for (start, end) in &used.scan.unreadable {
-            let (start, end) = (*start as u64, Some(*end as u64));
+            let start = *start as u64;
+            let end = Some(*end as u64);
             inspection.unreadable.push(UnreadableRange { segment: *number, start, end });
         }
         for record in &used.scan.records {
@@ -238,7 +239,8 @@ impl fmt::Display for InspectedItem {
             Self::Tombstone(region, None) => return write!(f, "region {region}: no tombstone"),
             Self::Tombstone(region, Some(tombstone)) => {
                 let Tombstone { peer_id_max, epoch } = tombstone;
-                let (conf_ver, version) = (epoch.conf_ver, epoch.version);
+                let conf_ver = epoch.conf_ver;
+                let version = epoch.version;
                 write!(f, "region {region}: peers up to {peer_id_max} are destroyed")?;
                 return write!(f, ", epoch {conf_ver}.{version}");
             }

@@ -185,11 +185,13 @@ impl RegionLog {
         may_block: bool,
         entries: &mut Vec<Entry>,
     ) -> Result<(), UnreadableEntry> {
-        let (first, last) = (&chunk[0].1, &chunk[chunk.len() - 1].1);
+        let first = &chunk[0].1;
+        let last = &chunk[chunk.len() - 1].1;
         let start = u64::from(first.offset);
         let size = u64::from(last.offset) + u64::from(last.size()) - start;
         let unreadable = |(index, slot): &(Index, IndexSlot), is_there| {
-            let (index, slot) = (*index, *slot);
+            let index = *index;
+            let slot = *slot;
             UnreadableEntry { index, slot, is_there }
         };
         let segment = self.shared.segment(first.segment);
@@ -240,7 +242,8 @@ fn plan_read(
     end: Index,
     bytes_max: usize,
 ) -> Result<Vec<(Index, IndexSlot)>, LogError> {
-    let (start, last) = (region.start().index, region.last().index);
+    let start = region.start().index;
+    let last = region.last().index;
     if first <= start {
         return Err(LogError::Compacted { first: start.next() });
     }

@@ -202,7 +202,8 @@ impl LogFiles {
         let bases: Vec<(u32, u64)> =
             self.used.iter().map(|(number, used)| (*number, used.base())).collect();
         for pair in bases.windows(2) {
-            let [(number, base), (next, end)] = [pair[0], pair[1]];
+            let (number, base) = pair[0];
+            let (next, end) = pair[1];
             let Some(used) = self.used.get_mut(&number) else { continue };
             let size = used.prepared.size;
             let is_next = next == number + 1 && (base..base + size).contains(&end);
@@ -342,7 +343,8 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
         let mut unreadable = used.scan.unreadable.iter().peekable();
         let mut pass = |upto: usize, lost: &mut Vec<UnreadableRange>| {
             while let Some((start, end)) = unreadable.next_if(|range| range.0 < upto) {
-                let (start, end) = (*start as u64, Some(*end as u64));
+                let start = *start as u64;
+                let end = Some(*end as u64);
                 lost.push(UnreadableRange { segment: number, start, end });
             }
         };
@@ -390,7 +392,8 @@ fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWr
         // The evidence goes away with its segment, or when it is overwritten. A second restart must
         // still know.
         if let Some(damage) = region.damage() {
-            let (damage, truncations) = (Some(damage), region.truncations);
+            let damage = Some(damage);
+            let truncations = region.truncations;
             let state =
                 RewrittenState { start: region.start(), hard_state: None, damage, truncations };
             batch.rewrite(id, state, &[]);
@@ -400,7 +403,8 @@ fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWr
     let file = &last.prepared.file;
     let written = || {
         if last.header.is_none() {
-            let (number, base) = (last.prepared.number, last.base());
+            let number = last.prepared.number;
+            let base = last.base();
             let header = SegmentHeader { number, base, dropped: found.dropped };
             file.write_at(0, &header.encode())?;
         }

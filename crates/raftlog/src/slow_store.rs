@@ -125,7 +125,8 @@ impl SlowStoreDetector {
         }
         let Some((first, last)) = state.slow else { return false };
         if state.is_slow && now.since(last) >= SLOW_STORE_RECOVERY {
-            (state.slow, state.is_slow) = (None, false);
+            state.slow = None;
+            state.is_slow = false;
         } else if last.since(first) >= SLOW_STORE_AFTER {
             state.is_slow = true;
         }
@@ -170,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_store_is_slow_after_seconds_of_slow_syncs_and_recovers() {
-        let (detector, mut now) = (SlowStoreDetector::default(), Moment::default());
+        let detector = SlowStoreDetector::default();
+        let mut now = Moment::default();
         assert!(!syncs(&detector, &mut now, FAST, Duration::from_secs(60)));
         assert!(!syncs(&detector, &mut now, SLOW, SLOW));
         now = now + Duration::from_secs(60);
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn an_outlier_is_tried_again_with_backoff_or_when_its_syncs_are_short() {
-        let (detector, mut now) = (SlowStoreDetector::default(), Moment::default());
+        let detector = SlowStoreDetector::default();
+        let mut now = Moment::default();
         let mut evicted_seconds = |pause, each| {
             now = now + pause;
             // By two loops.
@@ -208,7 +211,8 @@ mod tests {
 
     #[test]
     fn a_pending_sync_counts_as_slow() {
-        let (detector, began) = (SlowStoreDetector::default(), Moment::default());
+        let detector = SlowStoreDetector::default();
+        let began = Moment::default();
         detector.begin_wait(began);
         assert!(!detector.is_slow(began + SLOW));
         assert_eq!(detector.longest_wait(began + SLOW), SLOW);

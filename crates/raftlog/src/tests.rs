@@ -79,7 +79,8 @@ fn collect_all(log: &Log) {
 /// Reads all entries of a region.
 fn all(log: &Log, of: u64) -> Vec<Entry> {
     let region = log.region(region(of));
-    let (first, end) = (region.first_index(), region.last().index.next());
+    let first = region.first_index();
+    let end = region.last().index.next();
     if first == end {
         return Vec::new();
     }

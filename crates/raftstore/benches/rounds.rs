@@ -108,7 +108,8 @@ impl Subject {
         let core = assembly.loops.pop().expect("it has one loop");
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, &[7; 16], &[7; 256]);
-        let (log, standings) = (assembly.log, Vec::new());
+        let log = assembly.log;
+        let standings = Vec::new();
         let mut subject = Self { core, log, standings, last: 0, batch, now };
         // A peer serves as leader once the first entry of its term is applied.
         subject.run(Vec::new());

@@ -153,7 +153,8 @@ impl ApplyLoop {
                 ApplyMsg::Entries { region, entries, completions } => {
                     let changes = self.apply_entries(region, &entries, completions)?;
                     let Some(delegate) = self.regions.get_mut(&region) else { continue };
-                    let (state, written) = (delegate.state, std::mem::take(&mut delegate.written));
+                    let state = delegate.state;
+                    let written = std::mem::take(&mut delegate.written);
                     applied.push(ApplyResult::Entries { region, state, changes, written });
                 }
                 ApplyMsg::Remove(region) => {
@@ -188,7 +189,8 @@ impl ApplyLoop {
 
     /// Asks the observer for the new safe timestamps.
     fn compute_safe_ts(&self, fresh: Timestamp, led: &[LedRegion]) -> ApplyResult {
-        let (mut found, mut scans) = (Vec::with_capacity(led.len()), Vec::new());
+        let mut found = Vec::with_capacity(led.len());
+        let mut scans = Vec::new();
         for LedRegion { region, term, version } in led {
             let Some(observer) = &self.observer else { break };
             let Some(ApplyDelegate { record, state, .. }) = self.regions.get(region) else {
@@ -202,7 +204,8 @@ impl ApplyLoop {
                 observer.on_timestamp(&record.region, *term, fresh);
             scans.extend(scan);
             found.extend(safe_ts.map(|ts| {
-                let (region, index) = (*region, state.applied.index);
+                let region = *region;
+                let index = state.applied.index;
                 SafeTsCandidate {
                     term: *term,
                     safe_ts: SafeTs { region, version: *version, index, ts },
@@ -270,7 +273,8 @@ impl ApplyLoop {
                 self.write_batch()?;
             }
             if let Some(vanished_ms) = compare {
-                let (index, view) = (entry.index, self.engine.snapshot());
+                let index = entry.index;
+                let view = self.engine.snapshot();
                 changes.push(RegionChange::Compare(EntryView { index, view, vanished_ms }));
             }
         }
@@ -425,7 +429,8 @@ impl ApplyDelegate {
         let record = Arc::new(apply_flashback_step(&self.record, epoch, step)?);
         meta::save_region(&record, out.batch);
         self.set_record(record.clone());
-        let (region, version) = (record.region.id, self.version);
+        let region = record.region.id;
+        let version = self.version;
         out.range_changes.push(RegionEvent::Flashback { region, version });
         out.changes.push(RegionChange::Flashback(record));
         Ok(())

@@ -45,7 +45,8 @@ impl BackgroundTask {
                 let found = compute_digest(&*view, region, judge, should_continue);
                 Ok(match found {
                     Ok(Some(found)) => {
-                        let (sum, size) = (found.sum(), found.size());
+                        let sum = found.sum();
+                        let size = found.size();
                         ApplyResult::DigestComputed { region, index, sum, size }
                     }
                     // The region is gone, or the store is shutting down.

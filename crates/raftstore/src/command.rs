@@ -225,7 +225,8 @@ impl WriteEntryBuilder {
         for mut number in [self.version, len] {
             while number >= 0x80 {
                 self.bytes[at] = number as u8 | 0x80;
-                (number, at) = (number >> 7, at + 1);
+                number >>= 7;
+                at += 1;
             }
             self.bytes[at] = number as u8;
             at += 1;

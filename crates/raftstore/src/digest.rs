@@ -125,7 +125,8 @@ mod tests {
     use super::*;
 
     fn region() -> Region {
-        let (id, store) = (PeerId::new(3).unwrap(), StoreId::new(4).unwrap());
+        let id = PeerId::new(3).unwrap();
+        let store = StoreId::new(4).unwrap();
         fixtures::region(2, "b", "d", Epoch::FIRST, vec![Peer { id, store, role: PeerRole::Voter }])
     }
 

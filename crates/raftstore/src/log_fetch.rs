@@ -55,7 +55,9 @@ impl LogFetchState {
         }
         let found = log.cached_entries(first, end, page_bytes);
         if matches!(found, Err(LogError::Pending)) && matches!(self.phase, FetchPhase::Idle) {
-            let (log, wanted, fetched) = (log.clone(), first..end, Arc::default());
+            let log = log.clone();
+            let wanted = first..end;
+            let fetched = Arc::default();
             self.phase = FetchPhase::Wanted(LogFetch { log, wanted, page_bytes, fetched }.into());
         }
         found

@@ -163,7 +163,8 @@ pub(crate) fn check_can_change_members(record: &RegionRecord) -> Result<(), Regi
 /// Returns an error unless the regions are adjacent and have peers with the same roles on the same
 /// stores.
 fn check_adjacent(region: &Region, target: &Region) -> Result<(), RegionError> {
-    let (id, other) = (region.id, target.id);
+    let id = region.id;
+    let other = target.id;
     let refuse = |reason: String| Err(RegionError::Other(reason));
     if id == other || region.range.merge(&target.range).is_none() {
         return refuse(format!("region {other} is not adjacent to region {id}"));
@@ -250,8 +251,10 @@ mod tests {
 
     #[test]
     fn each_merge_step_is_applied_once() {
-        let (source, target) = (region(1, "a", "m", 9), region(2, "m", "", 4));
-        let (left, right) = (RegionRecord::new(source), RegionRecord::new(target.clone()));
+        let source = region(1, "a", "m", 9);
+        let target = region(2, "m", "", 4);
+        let left = RegionRecord::new(source);
+        let right = RegionRecord::new(target.clone());
         let prepare = MergeStep::Prepare { epoch: left.region.epoch, target: target.clone() };
         let still = step(&left, &prepare);
         assert_eq!(still.region.epoch, Epoch { conf_ver: 2, version: 10 });
@@ -283,14 +286,16 @@ mod tests {
     #[test]
     fn merges_of_a_region_have_distinct_ids() {
         let region = region(1, "a", "m", 9);
-        let (into, source) = (MergeState::Into(region.clone()), self::region(9, "m", "z", 4));
+        let into = MergeState::Into(region.clone());
+        let source = self::region(9, "m", "z", 4);
         let from = MergeState::From { source, source_lost_quorum: false };
         assert_ne!(into.id(&region), from.id(&region));
     }
 
     #[test]
     fn a_target_that_refused_rejects_the_commit() {
-        let (source, target) = (region(1, "m", "z", 4), region(2, "a", "m", 4));
+        let source = region(1, "m", "z", 4);
+        let target = region(2, "a", "m", 4);
         let refused =
             step(&RegionRecord::new(target.clone()), &MergeStep::Refuse { epoch: target.epoch });
         let commit = MergeStep::Commit { epoch: target.epoch, source: source.clone() };
@@ -311,7 +316,8 @@ mod tests {
     /// one.
     #[test]
     fn a_merge_source_accepts_no_other_merge_step() {
-        let (middle, right) = (region(1, "g", "m", 4), region(2, "m", "z", 4));
+        let middle = region(1, "g", "m", 4);
+        let right = region(2, "m", "z", 4);
         let prepare = MergeStep::Prepare { epoch: middle.epoch, target: right };
         let still = step(&RegionRecord::new(middle), &prepare);
         let epoch = still.region.epoch;
@@ -344,7 +350,8 @@ mod tests {
 
     #[test]
     fn merge_steps_survive_encoding() {
-        let (one, other) = (region(1, "a", "m", 9), region(2, "m", "", 4));
+        let one = region(1, "a", "m", 9);
+        let other = region(2, "m", "", 4);
         let epoch = one.epoch;
         for step in [
             MergeStep::Prepare { epoch, target: other.clone() },

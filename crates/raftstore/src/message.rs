@@ -248,7 +248,8 @@ impl Outbox {
     /// Sends an envelope to a peer, which may be on this store and on another loop.
     pub(crate) fn send_envelope(&mut self, envelope: Envelope) {
         if envelope.from.store == envelope.to.store {
-            let (region, message) = (envelope.region, Box::new(StoreMsg::Envelope(envelope)));
+            let region = envelope.region;
+            let message = Box::new(StoreMsg::Envelope(envelope));
             self.tasks.push(BackgroundTask::Notify { region, message, flush_first: false });
         } else {
             self.envelopes.push((envelope.to.store, envelope));

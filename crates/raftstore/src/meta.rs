@@ -426,7 +426,8 @@ pub fn decode_region(id: RegionId, bytes: &Bytes) -> Result<RegionRecord, Decode
     let mut reader = FieldReader(bytes);
     reader.format()?;
     let epoch = Epoch { conf_ver: reader.number()?, version: reader.number()? };
-    let (start, end) = (reader.bytes()?, reader.bytes()?);
+    let start = reader.bytes()?;
+    let end = reader.bytes()?;
     let range = KeyRange::new(start, end).ok_or(DecodeError::Malformed("a region's range"))?;
     let mut peers = Vec::new();
     for _ in 0..reader.varint()? {
@@ -645,8 +646,11 @@ mod tests {
         };
         let region = |id| RegionId::new(id).unwrap();
         let mut first = record();
-        let (mut second, mut third) = (first.clone(), first.clone());
-        (first.region.id, second.region.id, third.region.id) = (region(1), region(2), region(3));
+        let mut second = first.clone();
+        let mut third = first.clone();
+        first.region.id = region(1);
+        second.region.id = region(2);
+        third.region.id = region(3);
         write(&|batch| {
             for record in [&first, &second, &third] {
                 save_region(record, batch);

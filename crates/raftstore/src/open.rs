@@ -184,7 +184,9 @@ pub fn open(
         pair.store.wake_gradually();
     }
     let router = {
-        let (engine, log, loops) = (engine.clone(), log.clone(), mailboxes.clone());
+        let engine = engine.clone();
+        let log = log.clone();
+        let loops = mailboxes.clone();
         Router::new(
             id,
             engine,

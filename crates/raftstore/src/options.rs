@@ -133,7 +133,8 @@ impl Options {
     /// Changes the tick, and with it heartbeats, elections and leases. Periodic tasks keep their
     /// intervals, rounded up to whole ticks.
     pub fn with_tick(self, tick: Duration) -> Self {
-        let (old, new) = (self.tick.as_micros(), tick.as_micros().max(1));
+        let old = self.tick.as_micros();
+        let new = tick.as_micros().max(1);
         let same_time =
             |ticks: u64| u64::try_from((u128::from(ticks) * old).div_ceil(new)).unwrap_or(u64::MAX);
         Self {

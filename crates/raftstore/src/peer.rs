@@ -509,7 +509,8 @@ impl PeerFsm {
     /// deposed leader learns it from the new one, unless it is isolated for an unknown time: the
     /// others elect a leader within two timeouts, of which one has passed by then.
     fn time_out_waiters(&mut self, timeout: u64) {
-        let (now, is_leader) = (self.clock.ticks, self.node.is_leader());
+        let now = self.clock.ticks;
+        let is_leader = self.node.is_leader();
         let deposed_at = (!is_leader).then(|| self.clock.deposed_at.unwrap_or(now));
         self.clock.deposed_at = deposed_at;
         let is_cut_off = deposed_at.is_some_and(|since| now >= since + timeout);
@@ -525,9 +526,11 @@ impl PeerFsm {
             return;
         }
         self.last_seen_epoch = self.last_seen_epoch.max(epoch);
-        (self.clock.last_message_at, self.clock.is_leader_gone) = (self.clock.ticks, false);
+        self.clock.last_message_at = self.clock.ticks;
+        self.clock.is_leader_gone = false;
         self.learn_sender(from);
-        let (region_id, peer_id) = (self.region.get(), self.peer.id.get());
+        let region_id = self.region.get();
+        let peer_id = self.peer.id.get();
         let name = message.body.name();
         if let Err(error) = self.node.step(message) {
             tracing::debug!(region_id, peer_id, message = name, %error, "raft refused a message");
@@ -717,7 +720,8 @@ impl PeerFsm {
         if self.is_destroying() {
             return;
         }
-        let (region_id, peer_id) = (self.region.get(), self.peer.id.get());
+        let region_id = self.region.get();
+        let peer_id = self.peer.id.get();
         tracing::info!(region_id, peer_id, "destroying a removed peer");
         let has_data = self.record.is_some() || self.is_installing();
         let is_left_behind =
@@ -759,7 +763,8 @@ impl PeerFsm {
         } else {
             out.log.save_tombstone(self.region, self.peer.id, epoch)
         }
-        let (region, peer) = (self.region, self.peer);
+        let region = self.region;
+        let peer = self.peer;
         out.after_sync.push(AfterSync::Tombstone { region, peer, tombstone });
     }
 
@@ -813,7 +818,8 @@ impl PeerFsm {
             }
             _ => before.region.clone(),
         };
-        let (term, peer) = (kiva_base::RaftTerm(term.0), self.peer);
+        let term = kiva_base::RaftTerm(term.0);
+        let peer = self.peer;
         let leader = leader.and_then(|id| self.peer_by_node_id(id));
         let merges_into = self.merges_into().map(|target| target.id);
         let flashback = self.record.as_ref().and_then(|record| record.flashback);

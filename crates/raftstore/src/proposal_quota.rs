@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn writes_over_the_quota_queue_and_then_are_refused() {
         let quota = ProposalQuota::new(10_000);
-        let (small, large) = (batch(100), batch(6_000));
+        let small = batch(100);
+        let large = batch(6_000);
         let first = poll(pin!(quota.acquire(&large))).unwrap().unwrap();
         let mut second = pin!(quota.acquire(&large));
         assert!(poll(second.as_mut()).is_none());
@@ -189,7 +190,8 @@ mod tests {
     #[test]
     fn a_cancelled_waiter_does_not_block_the_queue() {
         let quota = ProposalQuota::new(10_000);
-        let (large, other) = (batch(9_000), batch(1_000));
+        let large = batch(9_000);
+        let other = batch(1_000);
         let first = poll(pin!(quota.acquire(&large))).unwrap().unwrap();
         {
             let mut gone = pin!(quota.acquire(&other));
@@ -206,7 +208,8 @@ mod tests {
     #[test]
     fn a_write_larger_than_the_quota_runs_alone() {
         let quota = ProposalQuota::new(1_000);
-        let (small, large) = (batch(1), batch(50_000));
+        let small = batch(1);
+        let large = batch(50_000);
         let first = poll(pin!(quota.acquire(&small))).unwrap().unwrap();
         let mut second = pin!(quota.acquire(&large));
         assert!(poll(second.as_mut()).is_none());

@@ -125,7 +125,8 @@ impl RegionRanges {
 
     /// Returns the first end of a range after `key`; `None` if there is none, or it is unbounded.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<Bytes> {
-        let (table, from) = (self.lock(), Bound::Excluded((false, Bytes::copy_from_slice(key))));
+        let table = self.lock();
+        let from = Bound::Excluded((false, Bytes::copy_from_slice(key)));
         let ((is_unbounded, end), _) = table.by_end.range((from, Bound::Unbounded)).next()?;
         (!is_unbounded).then(|| end.clone())
     }
@@ -163,7 +164,8 @@ impl RangeTable {
 
     /// Adds a range and merges it with adjacent ones of the same region.
     fn add(&mut self, region: RegionId, range: &KeyRange) {
-        let (mut start, mut end) = (range.start().clone(), end_of(range));
+        let mut start = range.start().clone();
+        let mut end = end_of(range);
         let ends = self.ends.entry(region).or_default();
         ends.retain(|other| {
             let (other_start, _) = &self.by_end[other];

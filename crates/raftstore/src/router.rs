@@ -194,7 +194,8 @@ impl Router {
             });
         }
         if !info.is_leader() && !header.replica_read {
-            let (region, leader) = (info.region.id, info.leader);
+            let region = info.region.id;
+            let leader = info.leader;
             if leader.is_none() && delegate.is_hibernating() {
                 // The region was not needed since the store started. The client retries.
                 let _ = shared.wake(region);
@@ -216,7 +217,8 @@ impl Router {
         if info.merges_into.is_some() {
             return Err(RegionError::Merging { region: info.region.id });
         }
-        let (shared, replica_read) = (shared.clone(), header.replica_read);
+        let shared = shared.clone();
+        let replica_read = header.replica_read;
         Ok(Replica { shared, delegate, info, replica_read })
     }
 

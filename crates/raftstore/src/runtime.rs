@@ -102,7 +102,8 @@ impl StoreThreads {
         });
         let (urgent, waiting) = channel();
         let worker = {
-            let (engine, mailboxes) = (engine.clone(), mailboxes.clone());
+            let engine = engine.clone();
+            let mailboxes = mailboxes.clone();
             let run = move || run_tasks(&waiting, &*engine, &mailboxes, &mut |_| true);
             spawn("urgent".into(), &group, run)?
         };
@@ -110,18 +111,21 @@ impl StoreThreads {
         let mut start_queue = |name: &str| {
             let (stop, stopped) = sync_channel::<()>(1);
             let (queue, waiting) = channel();
-            let (engine, mailboxes) = (engine.clone(), mailboxes.clone());
+            let engine = engine.clone();
+            let mailboxes = mailboxes.clone();
             // The queue may be long. Tasks left at shutdown are started again after the restart.
             let mut should_continue = move |_| stopped.try_recv() == Err(TryRecvError::Empty);
             let run = move || run_tasks(&waiting, &*engine, &mailboxes, &mut should_continue);
             maintenance.push((stop, spawn(name.into(), &group, run)?));
             io::Result::Ok(queue)
         };
-        let (data, log_fetch) = (start_queue("install")?, start_queue("log-fetch")?);
+        let data = start_queue("install")?;
+        let log_fetch = start_queue("log-fetch")?;
         let (stop, stopped) = sync_channel(1);
         let (low_priority, waiting) = channel();
         let slow_worker = {
-            let (engine, mailboxes) = (engine.clone(), mailboxes.clone());
+            let engine = engine.clone();
+            let mailboxes = mailboxes.clone();
             let throttle = RateLimiter::new(NonZeroU64::new(DIGEST_BYTES_PER_SECOND));
             let mut reader = ThrottledReader { throttle, read: 0, clock: clock.clone(), stopped };
             let mut should_continue = move |bytes| reader.wait_for_turn(bytes);
@@ -129,7 +133,8 @@ impl StoreThreads {
         };
         maintenance.push((stop, spawn("digest".into(), &group, slow_worker)?));
         let (stop, stopped) = sync_channel(1);
-        let (flushed, own) = (log.clone(), engine.clone());
+        let flushed = log.clone();
+        let own = engine.clone();
         let flush = move || flush(&*own, &flushed, &stopped);
         maintenance.push((stop, spawn("flush".into(), &group, flush)?));
         let (stop, stopped) = sync_channel(1);
@@ -137,9 +142,11 @@ impl StoreThreads {
         let watch = move || watch_disk_space(&watched, &stopped);
         maintenance.push((stop, spawn("disk-space".into(), &group, watch)?));
         let queues = TaskSenders { urgent, data, low_priority, log_fetch };
-        let (mut threads, mut inline_loops) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut inline_loops = Vec::new();
         for (number, (parts, workers)) in loops.into_iter().zip(all_workers).enumerate() {
-            let (mailbox, timings) = (parts.mailbox.clone(), parts.store.timings().clone());
+            let mailbox = parts.mailbox.clone();
+            let timings = parts.store.timings().clone();
             mailbox.set_waker(workers.clone());
             let driver = LoopDriver {
                 number,
@@ -167,8 +174,8 @@ impl StoreThreads {
                 clock: loop_worker.clock.clone(),
             });
             for worker in 0..SYNCS_MAX {
-                let (name, loop_worker) =
-                    (format!("work-{}", number * SYNCS_MAX + worker), loop_worker.clone());
+                let name = format!("work-{}", number * SYNCS_MAX + worker);
+                let loop_worker = loop_worker.clone();
                 threads.push(spawn(name, &group, move || loop_worker.serve(WorkerRole::Worker))?);
             }
             let serve = move || loop_worker.serve(WorkerRole::Ticker);
@@ -308,7 +315,8 @@ impl LoopWorker {
     /// Writes the log batch of each iteration and syncs once for all of them. Receipts may arrive
     /// out of order: each covers the earlier ones, and so does a sync.
     fn write(&self, jobs: Vec<LogWriteJob>) -> Result<(), LogWriteError> {
-        let (mut end, started) = (None, self.clock.now());
+        let mut end = None;
+        let started = self.clock.now();
         // A disk can hang in a write as well as in a sync.
         self.log.slow_store().begin_wait(started);
         for job in &jobs {
@@ -555,8 +563,11 @@ fn watch_disk_space(log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
 /// followed by an attempt to reclaim space: it can only be a delete.
 fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
     let mut waited = Duration::ZERO;
-    let (mut flushed, mut previous) = (log.position(), log.position());
-    let (mut forced, mut flushes, mut searched) = (flushed, 0, None);
+    let mut flushed = log.position();
+    let mut previous = log.position();
+    let mut forced = flushed;
+    let mut flushes = 0;
+    let mut searched = None;
     loop {
         let is_over =
             !matches!(stopped.recv_timeout(FLUSH_CHECK_INTERVAL), Err(RecvTimeoutError::Timeout));
@@ -570,7 +581,9 @@ fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
         // Shutdown ends the pauses.
         let pause = || _ = stopped.recv_timeout(LOG_DELETE_PAUSE);
         let done = if is_due || is_over {
-            (waited, flushed, forced) = (Duration::ZERO, now, now);
+            waited = Duration::ZERO;
+            flushed = now;
+            forced = now;
             log_gc::flush_and_compact(engine, log, pause)
         } else if has_flushed && grown >= FLUSH_LOG_BYTES / 2 {
             flushed = now;

@@ -72,7 +72,8 @@ pub(crate) fn apply_split(
     let mut before = (id, region.peers.clone());
     for (start, new) in &split.pieces {
         if new.peers.len() != region.peers.len() {
-            let (new, old) = (new.peers.len(), region.peers.len());
+            let new = new.peers.len();
+            let old = region.peers.len();
             return refuse(format!("region {id} has {old} peers, but ids for {new}"));
         }
         let Some((left, right)) = rest.split_at(start) else {

@@ -439,10 +439,12 @@ impl StoreLoop {
     }
 
     fn on_envelope(&mut self, envelope: &Envelope, now: Moment) {
-        let (observer, interval) = (self.observer.clone(), self.options.heartbeat_ticks);
+        let observer = self.observer.clone();
+        let interval = self.options.heartbeat_ticks;
         let is_over_budget = self.append_budget.receive(&envelope.content, &self.options);
         let Some((peer, message)) = self.recipient(envelope, now) else { return };
-        let (from, epoch) = (envelope.from, envelope.epoch);
+        let from = envelope.from;
+        let epoch = envelope.epoch;
         if !peer.must_drop(message, is_over_budget) {
             return peer.on_raft_message(from, epoch, message.clone(), observer.as_deref());
         }
@@ -545,7 +547,8 @@ impl StoreLoop {
         let log = self.log.region(region);
         // An earlier peer process may have voted: its vote is in the log, even without data.
         let is_restart = log.hard_state() != HardState::default();
-        let (state, gc_watermark) = (EMPTY_STATE, self.regions.gc_watermark.clone());
+        let state = EMPTY_STATE;
+        let gc_watermark = self.regions.gc_watermark.clone();
         let params = PeerParams {
             peer: own_peer,
             region,
@@ -611,7 +614,8 @@ impl StoreLoop {
         if let Err(other) = ranges.claim(region, &Vec::from_iter(own.into_iter().chain(free))) {
             return wait(other);
         }
-        let (from, epoch) = (envelope.from, envelope.epoch);
+        let from = envelope.from;
+        let epoch = envelope.epoch;
         peer.step_snapshot(from, epoch, message.clone(), snapshot.last, file);
         self.offered_snapshots.push(region);
     }

@@ -244,7 +244,8 @@ fn decode_envelope(
         (from.id.get(), to.id.get())
     };
     let range = if has(HAS_RANGE) {
-        let (start, end) = (input.bytes(ENVELOPE)?, input.bytes(ENVELOPE)?);
+        let start = input.bytes(ENVELOPE)?;
+        let end = input.bytes(ENVELOPE)?;
         let range = KeyRange::new(start, end).filter(|range| !range.is_empty());
         Some(Box::new(range.ok_or(DecodeError::Malformed("the range of a region"))?))
     } else {
@@ -391,7 +392,8 @@ fn decode_content(input: &mut Input, (from, to): (u64, u64)) -> Result<Content, 
         _ => {}
     }
     let node = |id| NodeId::new(id).ok_or(DecodeError::Malformed("the id of a node"));
-    let (from, to) = (node(from)?, node(to)?);
+    let from = node(from)?;
+    let to = node(to)?;
     let term = Term(input.varint()?);
     Ok(Content::Raft(Message { from, to, term, body: decode_body(kind, input)? }))
 }
@@ -403,7 +405,8 @@ fn decode_safe_ts(input: &mut Input) -> Result<Content, DecodeError> {
         let region = RegionId::new(input.varint()?);
         let region = region.ok_or(DecodeError::Malformed("the id of a region"))?;
         let version = input.varint()?;
-        let (index, ts) = (Index(input.varint()?), Timestamp(input.varint()?));
+        let index = Index(input.varint()?);
+        let ts = Timestamp(input.varint()?);
         safe.push(SafeTs { region, version, index, ts });
     }
     Ok(Content::SafeTs(safe))
@@ -441,7 +444,8 @@ fn decode_body(kind: u8, input: &mut Input) -> Result<Body, DecodeError> {
         }
         VOTE_REPLY => Body::VoteReply { granted: decode_bool(input)? },
         APPEND => {
-            let (commit, round) = (Index(input.varint()?), Round(input.varint()?));
+            let commit = Index(input.varint()?);
+            let round = Round(input.varint()?);
             Body::Append { slice: codec::decode_slice(input)?, commit, round }
         }
         APPEND_ACCEPTED => {

@@ -48,7 +48,8 @@ fn report(number: u64, conf_ver: u64) -> RegionHeartbeat {
     let epoch = Epoch { conf_ver, version: 2 };
     let peers = (0..3).map(peer).collect();
     let region = fixtures::region(4 * number + 1, bound(number), bound(number + 1), epoch, peers);
-    let (leader, size_bytes) = (Some(peer(0)), 96 << 20);
+    let leader = Some(peer(0));
+    let size_bytes = 96 << 20;
     RegionHeartbeat {
         leader,
         term: RaftTerm(6),

@@ -66,7 +66,8 @@ impl ClusterTime {
         let majority = (readings.len() + vote.silent) / 2 + 1;
         let mut time_ms = self.read(now, vote.own_ms);
         if let Some(dissenters) = readings.len().checked_sub(majority) {
-            let (at_least, at_most) = (readings[dissenters], readings[majority - 1]);
+            let at_least = readings[dissenters];
+            let at_most = readings[majority - 1];
             time_ms = prefer_own(time_ms.clamp(at_least, at_most), vote.own_ms);
             self.unsettled.take_if(|_| agree(at_least, at_most));
         }

@@ -94,7 +94,8 @@ impl ImportTarget {
         let saved: AuthPolicy = serde_json::from_slice(value).ok()?;
         let has_none = self.users.users.is_empty() && self.users.roles.is_empty();
         let state = if saved.is_enabled { "to be enforced" } else { "not enforced" };
-        let (users, roles) = (saved.users.len(), saved.roles.len());
+        let users = saved.users.len();
+        let roles = saved.roles.len();
         has_none.then(|| format!("users: adds {users}, with {roles} role(s), {state}"))
     }
 
@@ -128,7 +129,8 @@ fn risk_in(range: &KeyRange, before: &ClusterView, after: &ClusterView) -> Optio
     if !location_labels(range, after).starts_with(labels) {
         return Some(format!("replicas would no longer be kept apart by {shown_labels}"));
     }
-    let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
+    let old = old.unwrap_or_default();
+    let new = new.unwrap_or_default();
     if let Some(rule) = old.iter().find(|it| !it.constraints.is_empty() && !new.contains(it)) {
         return Some(format!("the cluster's rule {} would no longer apply", rule.name));
     }

@@ -202,10 +202,8 @@ impl Members {
                 Err(RequestError::MemberNameTaken { name, other: known.id })
             }
             Some(known) => {
-                let (gone, member) = (
-                    Member { is_removed: true, ..known.clone() },
-                    become_member(next, Some(known)),
-                );
+                let gone = Member { is_removed: true, ..known.clone() };
+                let member = become_member(next, Some(known));
                 Ok((member.clone(), vec![gone, member]))
             }
             None => {
@@ -302,7 +300,8 @@ impl MemberProgress {
     pub fn from_status(status: &PeerStatus) -> Self {
         let last = status.raft.last.0;
         let mut active = BTreeSet::new();
-        let (mut caught_up, mut voters) = (active.clone(), active.clone());
+        let mut caught_up = active.clone();
+        let mut voters = active.clone();
         for progress in &status.raft.progress {
             // Peers have the ids of their members.
             let Some(member) = StoreId::new(peer_id(progress.id).get()) else { continue };
@@ -350,7 +349,8 @@ mod tests {
 
     fn progress(voters: &[u64], active: &[u64]) -> MemberProgress {
         let set = |ids: &[u64]| ids.iter().copied().map(id).collect::<BTreeSet<_>>();
-        let (active, caught_up) = (set(active), set(active));
+        let caught_up = set(active);
+        let active = set(active);
         MemberProgress { leader: id(1), active, caught_up, voters: set(voters) }
     }
 
@@ -381,7 +381,8 @@ mod tests {
     /// Covers 3C-addresses.
     #[test]
     fn a_member_of_etcd_needs_its_entry_and_the_token() {
-        let (mut members, empty) = (Members::default(), String::new);
+        let mut members = Members::default();
+        let empty = String::new;
         members.put(Member {
             cluster_token: "own".into(),
             ..Member::founder("a".into(), empty(), "a:1".into())
@@ -496,7 +497,8 @@ mod tests {
         let mut done = Vec::new();
         loop {
             let caught_up: BTreeSet<_> = caught_up.iter().copied().map(id).collect();
-            let (active, voters) = (caught_up.clone(), BTreeSet::new());
+            let active = caught_up.clone();
+            let voters = BTreeSet::new();
             let progress = MemberProgress { leader: id(*leader), active, caught_up, voters };
             match members.next_change(region, &progress) {
                 None => return done,
@@ -526,7 +528,8 @@ mod tests {
     fn peers_follow_the_list_of_members() {
         let mut members = three();
         let peers = vec![members.get(id(1)).unwrap().peer(PeerRole::Voter)];
-        let (range, epoch) = (KeyRange::ALL, Epoch::FIRST);
+        let range = KeyRange::ALL;
+        let epoch = Epoch::FIRST;
         let mut region = Region { id: RegionId::new(1).unwrap(), range, epoch, peers };
         let mut leader = 1;
         let done = follow(&members, &mut region, &mut leader, &[1, 2]);

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_full_journal_covers_every_change_down_to_the_safe_point() {
-        let (mut journal, last) = (RangeJournal::default(), RANGE_JOURNAL_MAX as u64 + 9);
+        let mut journal = RangeJournal::default();
+        let last = RANGE_JOURNAL_MAX as u64 + 9;
         for number in (1..=last).chain([10]) {
             journal.apply(journal.record(import(number), Timestamp::ZERO));
         }

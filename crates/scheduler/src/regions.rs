@@ -179,8 +179,12 @@ impl RegionMap {
                 // Updated in place unless a reader holds a reference.
                 let known = Arc::make_mut(known);
                 let RegionHeartbeat { term, is_joint, down, size_bytes, keys, load, .. } = report;
-                (known.term, known.is_joint, known.down) = (term, is_joint, down);
-                (known.size_bytes, known.keys, known.load) = (size_bytes, keys, load);
+                known.term = term;
+                known.is_joint = is_joint;
+                known.down = down;
+                known.size_bytes = size_bytes;
+                known.keys = keys;
+                known.load = load;
                 return Ok(Observed { has_changed, inconsistency: None });
             }
         }
@@ -381,7 +385,8 @@ impl RegionHeartbeat {
             role: kiva_base::PeerRole::Voter,
         };
         let peers: Vec<_> = stores.iter().map(peer).collect();
-        let (id, epoch) = (RegionId::new(1).unwrap(), Epoch::FIRST);
+        let id = RegionId::new(1).unwrap();
+        let epoch = Epoch::FIRST;
         let region = Region { id, range: KeyRange::ALL, epoch, peers };
         let leader = region.peers.first().copied();
         Self { leader, term: RaftTerm(6), size_bytes: 10, ..Self::new(region) }
@@ -650,7 +655,8 @@ mod tests {
                     weight_bytes: all.iter().map(|report| report.weight_bytes()).sum(),
                     reported: all.iter().filter(|report| report.is_reported()).count(),
                 };
-                let (store, middle) = (StoreId::new(1).unwrap(), RegionId::new(4).unwrap());
+                let store = StoreId::new(1).unwrap();
+                let middle = RegionId::new(4).unwrap();
                 prop_assert_eq!(regions.store_regions(store), recount);
                 for kind in [PeerKind::Leader, PeerKind::Pending] {
                     let there = regions.on_store(store, kind, middle).map(|it| it.region.id);
@@ -663,7 +669,8 @@ mod tests {
                 prop_assert_eq!(followers.count(), 0);
                 prop_assert_eq!(all.len(), regions.len());
                 for pair in all.windows(2) {
-                    let (left, right) = (&pair[0].region.range, &pair[1].region.range);
+                    let left = &pair[0].region.range;
+                    let right = &pair[1].region.range;
                     prop_assert!(!left.end().is_empty() && left.end() <= right.start());
                 }
                 for at in 0..8 {

@@ -49,7 +49,8 @@ impl LeaderReplica {
     pub fn if_leader(router: &Router, clock: &Arc<dyn Clock>) -> Option<Self> {
         let slot = router.read_delegate(REGION)?;
         let status = slot.info();
-        let (router, clock) = (router.clone(), clock.clone());
+        let router = router.clone();
+        let clock = clock.clone();
         status.is_leader().then(|| Self { router, slot, clock, term: status.term })
     }
 
@@ -91,7 +92,8 @@ impl LeaderReplica {
 
 impl RecordStorage for LeaderReplica {
     fn save(&self, records: WriteBatch) -> BoxFuture<'static, Result<(), LeadershipLost>> {
-        let (replica, term) = (self.replica(), self.term);
+        let replica = self.replica();
+        let term = self.term;
         Box::pin(async move {
             let saved = replica?.propose(term, records, Box::new(())).await;
             saved.map_err(|error| {
@@ -107,7 +109,9 @@ impl RecordStorage for LeaderReplica {
     }
 
     fn confirm_leadership(&self) -> BoxFuture<'static, Result<(), LeadershipLost>> {
-        let (router, slot, clock) = (self.router.clone(), self.slot.clone(), self.clock.clone());
+        let router = self.router.clone();
+        let slot = self.slot.clone();
+        let clock = self.clock.clone();
         let leader = Self { router, slot, clock, term: self.term };
         // The term is checked after the read: another leader may have been elected in between.
         Box::pin(async move { leader.view().await.map(|_| ()) })

@@ -377,7 +377,8 @@ impl Scheduler {
         self.check_allocated("store", store.id.get())?;
         self.check_allocated("region", region.region.id.get())?;
         self.check_allocated("peer", peer.id.get())?;
-        let (id, region) = (store.id, Box::new(region));
+        let id = store.id;
+        let region = Box::new(region);
         self.save(&mut writer, StateCommand::Bootstrap { store, region }).await?;
         self.shared.state_mut().on_store_contact(id, self.shared.clock.now());
         Ok(())
@@ -472,7 +473,8 @@ impl Scheduler {
         if let Some(end) = next_end {
             self.write(&mut writer, StateCommand::ReserveIds { end }).await?;
         }
-        let (mut saved, mut removed) = (Vec::new(), Vec::new());
+        let mut saved = Vec::new();
+        let mut removed = Vec::new();
         {
             let mut state = self.shared.state_mut();
             for id in state.regions_mut().take_unsaved(REGIONS_SAVED_MAX) {

@@ -676,7 +676,8 @@ pub fn load_auth_policy(
 pub fn load_meta_storage(
     snapshot: &dyn EngineSnapshot,
 ) -> Result<Option<MetaStorage>, SchedulerOpenError> {
-    let (revision, mut entries) = (load_number(snapshot, REVISION)?, Vec::new());
+    let revision = load_number(snapshot, REVISION)?;
+    let mut entries = Vec::new();
     if revision == 0 {
         return Ok(None);
     }

@@ -53,7 +53,8 @@ impl Upgrade {
 
     /// Applies a saved record. The delay of an automatic finish begins anew.
     pub fn on_saved(&mut self, record: VersionRecord) {
-        (self.record, self.finish_at) = (record, None);
+        self.record = record;
+        self.finish_at = None;
     }
 
     /// Notes the report of a running node.

@@ -86,7 +86,8 @@ async fn upgrade_format(group: &EtcdGroup) {
 }
 
 async fn track_leader(host: &EtcdHost, group: &EtcdGroup) {
-    let (mut without, mut term) = (Duration::ZERO, Default::default());
+    let mut without = Duration::ZERO;
+    let mut term = Default::default();
     loop {
         sleep(TICK).await;
         if let Some(peer) = group.member.peer().filter(|it| it.leader.is_some() && it.term != term)

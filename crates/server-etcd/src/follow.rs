@@ -117,7 +117,8 @@ impl FollowConfig {
         let endpoint = ConnectionDeadlines::ETCD.endpoint(format!("http://{address}"));
         let endpoint = endpoint.map_err(unreachable)?.timeout(REQUEST_TIMEOUT);
         let channel = dialer.connect(&endpoint).await.map_err(unreachable)?;
-        let (user, metadata) = (self.user.clone(), Mutex::default());
+        let user = self.user.clone();
+        let metadata = Mutex::default();
         let client = SourceClient { channel, user, metadata, folder: folder.into() };
         // Not only after a refusal: a watch without a token begins well, and is then cancelled.
         client.log_in().await?;

@@ -20,7 +20,8 @@ use crate::limits::PEER_PROBE_INTERVAL;
 impl EtcdMetrics {
     /// Samples the log and the disk, and probes the other members. Never returns.
     pub(crate) async fn sample(&self, group: &EtcdGroup) {
-        let (member, mut ports) = (&group.member, BTreeMap::new());
+        let member = &group.member;
+        let mut ports = BTreeMap::new();
         loop {
             if let Some(peer) = member.router().inspect(REGION).await {
                 let indexes =
@@ -40,7 +41,8 @@ impl EtcdMetrics {
     }
 
     async fn probe(&self, member: StoreId, port: &GrpcLeaderPort) {
-        let (sent, call) = (SystemClock.now(), port.forward(member, Vec::new()));
+        let sent = SystemClock.now();
+        let call = port.forward(member, Vec::new());
         let answer = with_timeout(&SystemClock, PEER_PROBE_INTERVAL, call).await;
         let mut sampled = self.sampled();
         let (round_trips, failures) = sampled.peers.entry(member).or_default();
@@ -76,9 +78,12 @@ pub(crate) fn register(host: &EtcdHandle) {
 
 /// Writes the metrics that would be mistaken for the scheduler's on its port.
 fn write_standalone(host: &EtcdHost, group: &EtcdGroup, out: &mut MetricsText) {
-    let (member, sampled) = (&group.member, host.metrics.sampled());
-    let ([last, committed, applied], id) = (sampled.indexes, member.id().get());
-    let (pending, is_learner) = (last.saturating_sub(applied), host.groups().stays_learner(id));
+    let member = &group.member;
+    let sampled = host.metrics.sampled();
+    let [last, committed, applied] = sampled.indexes;
+    let id = member.id().get();
+    let pending = last.saturating_sub(applied);
+    let is_learner = host.groups().stays_learner(id);
     for (name, help, value) in [
         ("etcd_server_proposals_committed_total", "Index of the last committed entry.", committed),
         ("etcd_server_proposals_applied_total", "Index of the last applied entry.", applied),

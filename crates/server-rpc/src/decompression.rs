@@ -224,7 +224,8 @@ mod tests {
     #[tokio::test]
     async fn messages_are_decompressed_unchanged() {
         let noise: Vec<u8> = (0..20_000_u32).map(|n| (n.wrapping_mul(n) >> 7) as u8).collect();
-        let (zeros, short) = (vec![0; 300_000], b"short".to_vec());
+        let zeros = vec![0; 300_000];
+        let short = b"short".to_vec();
         let compressed = [&noise, &zeros, &short].map(|message| framed(true, &compress(message)));
         let plain = [&noise, &zeros, &short].map(|message| framed(false, message)).concat();
         // Some clients leave messages uncompressed if compression would save nothing.

@@ -38,7 +38,8 @@ pub(crate) fn load(scheduler: &Scheduler) -> Vec<BackupStatus> {
 
 /// Writes the metrics. They name no location, because any client may read them.
 pub(crate) fn write_metrics(scheduler: &Scheduler, out: &mut MetricsText) {
-    let (all, now_ms) = (load(scheduler), scheduler.time_ms());
+    let all = load(scheduler);
+    let now_ms = scheduler.time_ms();
     let backups = all.iter().filter(|it| it.interval_s.is_none());
     if let Some(age_s) = backups.map(|it| it.age_s(now_ms)).min() {
         out.gauge("kiva_backup_age_seconds", "Age of the last backup.").sample(&[], age_s);

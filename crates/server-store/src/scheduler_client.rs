@@ -263,7 +263,8 @@ impl SchedulerCalls for SchedulerConnection {
         change: RangeChange,
         is_finished: bool,
     ) -> SchedulerCallResult<Timestamp> {
-        let (header, change) = (self.header(), Some(change.encode()));
+        let header = self.header();
+        let change = Some(change.encode());
         let request = RecordRangeChangeRequest { header, change, is_finished };
         let mut service = self.cluster_service();
         Ok(Timestamp(checked!("RecordRangeChange", service.record_range_change(request)).begin_ts))

@@ -170,7 +170,8 @@ async fn send(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_mutated_frames_cause_no_panic_and_close_no_connection() {
     let panics = Arc::new(AtomicUsize::new(0));
-    let (counter, print) = (panics.clone(), panic::take_hook());
+    let counter = panics.clone();
+    let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         counter.fetch_add(1, Ordering::SeqCst);
         print(info);
@@ -182,8 +183,9 @@ async fn ten_thousand_mutated_frames_cause_no_panic_and_close_no_connection() {
     let done = Arc::new(AtomicBool::new(false));
     let mut bystander = tokio::task::JoinSet::new();
     bystander.spawn({
-        let (done, context, mut store) =
-            (done.clone(), context.clone(), cluster.store_client().await);
+        let done = done.clone();
+        let context = context.clone();
+        let mut store = cluster.store_client().await;
         async move {
             let mut calls = 0;
             while !done.load(Ordering::SeqCst) || calls < 100 {
@@ -207,7 +209,8 @@ async fn ten_thousand_mutated_frames_cause_no_panic_and_close_no_connection() {
     for _ in 0..MUTATIONS {
         let (method, bytes) = &frames[random.below(frames.len())];
         let body = mutate(bytes, &mut random);
-        let (mut channel, method) = (channel.clone(), *method);
+        let mut channel = channel.clone();
+        let method = *method;
         calls.spawn(async move {
             let sent = send(&mut channel, method, body.clone());
             // Limit against endless waiting, not a requirement on speed.

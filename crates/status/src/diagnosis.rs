@@ -138,7 +138,8 @@ fn summary(status: &StatusDocument, tolerance: &FaultTolerance) -> String {
         ClusterHealth::Healthy => "Healthy",
         ClusterHealth::Degraded => "Degraded",
         ClusterHealth::Unknown => {
-            let (unknown, all) = (status.regions.unknown, plural(status.regions.count, "region"));
+            let unknown = status.regions.unknown;
+            let all = plural(status.regions.count, "region");
             return format!(
                 "Unknown: the scheduler does not reach the stores of {unknown} of {all}. They may \
                  still serve clients."
@@ -148,7 +149,8 @@ fn summary(status: &StatusDocument, tolerance: &FaultTolerance) -> String {
             return "Unavailable: no store has joined yet.".into();
         }
         ClusterHealth::Unavailable => {
-            let (lost, all) = (status.regions.unavailable, plural(status.regions.count, "region"));
+            let lost = status.regions.unavailable;
+            let all = plural(status.regions.count, "region");
             return format!("Unavailable: {lost} of {all} cannot be served.");
         }
     };

@@ -234,7 +234,8 @@ impl MessageList {
                 return self.add(severity, "store_down", text, without_majority.unwrap_or(&advice));
             }
         }
-        let (free, low) = (store.available_bytes, store.capacity_bytes / 100 * DISK_LOW_PERCENT);
+        let free = store.available_bytes;
+        let low = store.capacity_bytes / 100 * DISK_LOW_PERCENT;
         let advice = "Free space on its disk, enlarge the disk, or add stores.";
         if store.activity.as_ref().is_some_and(|it| it.is_disk_full) {
             let text = format!("Store {id} has {} of disk left, and rejects writes.", bytes(free));

@@ -44,8 +44,8 @@ pub fn load(status: &StatusDocument) -> String {
 
 /// Describes the amount of data.
 pub fn data(status: &StatusDocument) -> String {
-    let (size, regions) =
-        (bytes(status.regions.size_bytes), plural(status.regions.count, "region"));
+    let size = bytes(status.regions.size_bytes);
+    let regions = plural(status.regions.count, "region");
     format!("About {size} in {regions} on {}.", plural(status.stores.len(), "store"))
 }
 

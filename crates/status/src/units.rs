@@ -38,9 +38,11 @@ pub fn time(time_ms: u64) -> String {
 }
 
 fn scaled(number: u64, base: f64, units: &[&str]) -> String {
-    let (mut value, mut unit) = (number as f64, 0);
+    let mut value = number as f64;
+    let mut unit = 0;
     while value >= 999.5 && unit + 1 < units.len() {
-        (value, unit) = (value / base, unit + 1);
+        value /= base;
+        unit += 1;
     }
     let digits = usize::from(unit > 0 && value < 99.95);
     format!("{value:.digits$}{}", units[unit])

@@ -44,7 +44,8 @@ fn cluster(zones: &[&str]) -> Described {
         address: format!("{name}:2379"),
         state,
     };
-    let (leader, follower) = (MemberState::Leader, MemberState::Follower);
+    let leader = MemberState::Leader;
+    let follower = MemberState::Follower;
     let mut facts = ClusterFacts {
         cluster_id: u64::MAX,
         time_ms: NOW_MS,
@@ -256,7 +257,8 @@ fn a_hung_disk_and_a_wrong_clock_are_named() {
 fn a_replaced_store_and_a_removal_are_only_notices() {
     let mut it = cluster(&["", "", "", ""]);
     it.facts.stores[0].state = StoreLiveness::Offline;
-    (it.facts.stores[3].state, it.facts.stores[3].regions) = (StoreLiveness::Down, 0);
+    it.facts.stores[3].state = StoreLiveness::Down;
+    it.facts.stores[3].regions = 0;
     assert_eq!(it.messages(), ["store_offline", "store_down"]);
     assert_eq!(it.status().health, ClusterHealth::Healthy);
 }
@@ -296,7 +298,8 @@ fn held_garbage_collection_is_a_notice_until_it_has_stalled() {
 #[test]
 fn an_upgrade_is_healthy_and_half_a_restore_is_not() {
     let mut it = three();
-    (it.facts.is_upgrading, it.facts.stores[0].is_draining) = (true, true);
+    it.facts.is_upgrading = true;
+    it.facts.stores[0].is_draining = true;
     assert_eq!(it.status().health, ClusterHealth::Healthy);
     it.facts.is_restoring = true;
     assert_eq!(it.status().health, ClusterHealth::Degraded);
@@ -316,7 +319,8 @@ fn a_silent_member_uses_up_the_tolerance_and_a_learner_does_not_count() {
 
 #[test]
 fn the_page_shows_the_engines_that_report() {
-    let (mut it, old) = (three(), activity(1, 1, &[]));
+    let mut it = three();
+    let old = activity(1, 1, &[]);
     let engine = EngineActivity {
         level_bytes: vec![0, 5, 0, 70],
         compacted_bytes: 300,
@@ -432,7 +436,9 @@ fn old_load_is_spread_over_the_regions_of_a_split() {
 fn the_slowest_commands_of_the_hour_are_kept() {
     let mut it = three();
     for (ago_s, took_us) in [(4_000, 99)].into_iter().chain((1..=20).map(|took| (9, took))) {
-        let (time_ms, command, stage) = (NOW_MS - ago_s * 1_000, "get".into(), "view".into());
+        let time_ms = NOW_MS - ago_s * 1_000;
+        let command = "get".into();
+        let stage = "view".into();
         it.activity.record_slow(SlowCommand {
             time_ms,
             store: 1,

@@ -182,8 +182,8 @@ fn the_total_of_a_bank_is_constant() {
     let runs = pass(0..seeds(), WorkloadKind::Bank);
     // Without commits no money can be lost, and few seeds prove little either way.
     if runs.len() >= 50 {
-        let (committed, splits) =
-            (sum_of_verdicts(&runs, "committed"), fault_count(&runs, "splits"));
+        let committed = sum_of_verdicts(&runs, "committed");
+        let splits = fault_count(&runs, "splits");
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
         assert!(fault_count(&runs, "log fetches") > 0, "no entries were fetched");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
@@ -327,8 +327,8 @@ fn serializable_transactions_have_no_write_skew_beside_snapshot_ones() {
 #[test]
 fn the_same_transactions_have_write_skew_without_the_option() {
     let failure = (0..20).find_map(|seed| {
-        let (clients, trace) =
-            (Lists::serializable(IsolationLevel::Snapshot), EventTrace::default());
+        let clients = Lists::serializable(IsolationLevel::Snapshot);
+        let trace = EventTrace::default();
         simulate_clients(seed, WorkloadKind::Serializable, &clients, FAULT_TIME, &trace, |_| {})
             .err()
     });
@@ -392,7 +392,8 @@ fn the_guarantees_hold_on_the_lsm_tree() {
 fn lists_stay_complete_with_spooled_snapshots() {
     let pass = |seed: u64| {
         simulate(seed, WorkloadKind::Append, FAULT_TIME, &EventTrace::default(), |config| {
-            (config.is_overloaded, config.chunk_size) = (true, 64);
+            config.is_overloaded = true;
+            config.chunk_size = 64;
             if seed.is_multiple_of(2) {
                 config.use_tree(seed);
             }
@@ -415,7 +416,8 @@ fn a_seed_gives_the_same_run_in_another_process() {
         // The last line contains a real time.
         output.lines().filter(|line| line.starts_with("seed ")).map(str::to_owned).collect()
     };
-    let (one, other): (Vec<String>, Vec<String>) = (run_sim(), run_sim());
+    let one: Vec<String> = run_sim();
+    let other: Vec<String> = run_sim();
     assert_eq!((one.len(), &one), (2, &other));
 }
 

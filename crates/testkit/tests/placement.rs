@@ -23,7 +23,8 @@ fn run_case(name: &str) -> BalanceResult {
 fn check_result(result: &BalanceResult, limit: Duration) {
     assert!(result.settled_after.unwrap() <= limit, "{:?}", result.settled_after);
     assert_eq!(result.moved_after_settling, 0);
-    let (moved, minimum) = (result.moved_bytes, result.minimum_bytes);
+    let moved = result.moved_bytes;
+    let minimum = result.minimum_bytes;
     assert!(moved <= minimum + minimum / 10, "{moved} bytes moved, the minimum is {minimum}");
 }
 
@@ -167,8 +168,11 @@ fn isolation_gives_way_to_a_new_number_of_replicas() {
 fn outlier_ticks(seed: u64, sync_ms: [u64; 3]) -> [u64; 2] {
     let mut sim = SimContext::new(seed, EventTrace::default());
     let mut config = SimConfig::random(&sim.rng);
-    (config.stores, config.scheduler_places, config.is_overloaded) = (3, true, false);
-    (config.request_delays, config.task_stalls) = (Probability::NEVER, Probability::NEVER);
+    config.stores = 3;
+    config.scheduler_places = true;
+    config.is_overloaded = false;
+    config.request_delays = Probability::NEVER;
+    config.task_stalls = Probability::NEVER;
     config.split_keys = (1..9).map(|client| format!("append-{client}").into()).collect();
     let mut cluster = SimCluster::new(&mut sim, config);
     for (host, ms) in cluster.hosts().into_iter().zip(sync_ms) {
@@ -176,8 +180,8 @@ fn outlier_ticks(seed: u64, sync_ms: [u64; 3]) -> [u64; 2] {
     }
     let workload = Append::new(Options { clients: 9, ..Options::default() });
     // A store that happens to lead the regions of only two clients gathers its score slowly.
-    let (profile, recovery) =
-        (FaultProfile::none(Duration::from_secs(14)), Duration::from_secs(40));
+    let profile = FaultProfile::none(Duration::from_secs(14));
+    let recovery = Duration::from_secs(40);
     let run = run_workload(&mut cluster, &mut sim, &workload, &profile, recovery).unwrap();
     ["leading outlier ticks", "evicted ticks"].map(|it| run.faults.get(it).copied().unwrap_or(0))
 }

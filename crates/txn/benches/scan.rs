@@ -75,7 +75,8 @@ fn key(number: usize) -> Key {
 fn fill(engine: &TreeEngine, case: &Case) {
     let value = vec![b'v'; case.value_size];
     for version in 0..case.versions {
-        let (start_ts, commit_ts) = (Timestamp(10 * version + 1), Timestamp(10 * version + 2));
+        let start_ts = Timestamp(10 * version + 1);
+        let commit_ts = Timestamp(10 * version + 2);
         for numbers in (0..KEYS).collect::<Vec<_>>().chunks(256) {
             let mut writer = MvccWriter::new();
             for &number in numbers {
@@ -98,7 +99,9 @@ fn fill(engine: &TreeEngine, case: &Case) {
 
 /// Returns pairs per second of `read`, called with different start positions.
 fn rate(limit: usize, mut read: impl FnMut(usize) -> usize) -> f64 {
-    let (begin, mut pairs, mut start) = (Instant::now(), 0, 0);
+    let begin = Instant::now();
+    let mut pairs = 0;
+    let mut start = 0;
     while begin.elapsed() < TURN {
         pairs += read(start);
         start = (start + 7_919) % (KEYS - limit);

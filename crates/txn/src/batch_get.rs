@@ -25,7 +25,8 @@ pub fn batch_get(
     rules: &ReadRules,
 ) -> Result<KeyResult<Vec<Pair>>, TxnError> {
     let reader = MvccReader::new(view);
-    let (mut pairs, mut size) = (Vec::new(), ResponseSize::default());
+    let mut pairs = Vec::new();
+    let mut size = ResponseSize::default();
     for key in &request.keys {
         let encoded = match encode_key(key) {
             Ok(encoded) => encoded,

@@ -20,7 +20,8 @@ pub fn buffer_batch_get(
     response_size_max: usize,
 ) -> Result<KeyResult<Vec<BufferedWrite>>, TxnError> {
     let reader = MvccReader::new(view);
-    let (mut writes, mut size) = (Vec::new(), ResponseSize::default());
+    let mut writes = Vec::new();
+    let mut size = ResponseSize::default();
     for key in &request.keys {
         let encoded = match encode_key(key) {
             Ok(encoded) => encoded,

@@ -19,7 +19,8 @@ pub(crate) fn visit_changed_keys(
     mut visit: impl FnMut(&EncodedKey, usize) -> Result<usize, TxnError>,
 ) -> Result<Option<KeyRange>, TxnError> {
     let mut cursor = Cursor::open(view, Cf::Write, range, Order::Forward)?;
-    let (mut examined, mut bytes) = (0, 0);
+    let mut examined = 0;
+    let mut bytes = 0;
     while let Some((stored, _)) = cursor.current() {
         if examined >= PAGE_RECORDS_MAX || bytes >= PAGE_BYTES_MAX {
             return Ok(remaining_range(range, stored.to_vec(), Order::Forward));

@@ -80,7 +80,8 @@ pub struct PairClassifier<'a> {
 impl<'a> PairClassifier<'a> {
     /// Creates a classifier. Reads nothing yet.
     pub fn new(view: &'a dyn EngineSnapshot, order: Order) -> Self {
-        let (encoded_key, legacy_starts) = (Vec::new(), Vec::new());
+        let encoded_key = Vec::new();
+        let legacy_starts = Vec::new();
         Self { reader: MvccReader::new(view), order, records: None, encoded_key, legacy_starts }
     }
 

@@ -82,7 +82,8 @@ fn consecutive_puts(
     size_max: usize,
 ) -> Result<Vec<Duplicate>, TxnError> {
     let key = decode_lock_key(&encoded.0)?;
-    let (mut puts, mut size) = (Vec::new(), 0);
+    let mut puts = Vec::new();
+    let mut size = 0;
     let mut records = reader.records(encoded, Timestamp::MAX);
     while let Some((commit_ts, write)) = records.next()? {
         match write.kind {

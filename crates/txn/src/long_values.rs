@@ -54,7 +54,8 @@ impl<'a> LongValues<'a> {
     /// Returns the value that the transaction of `start_ts` wrote to a key. Keys out of order are
     /// found too, at a higher cost.
     pub(crate) fn get(&mut self, key: &[u8], start_ts: Timestamp) -> Result<Bytes, TxnError> {
-        let (reader, family) = (self.reader, self.family);
+        let reader = self.reader;
+        let family = self.family;
         let by_key = || {
             let key = EncodedKey(Bytes::copy_from_slice(key));
             reader.expect_long_value(&key, start_ts, family)
@@ -76,7 +77,8 @@ impl<'a> LongValues<'a> {
     }
 
     fn step_to_value(&mut self) -> Result<Option<Bytes>, TxnError> {
-        let (stored_key, order) = (&self.stored_key, self.order);
+        let stored_key = &self.stored_key;
+        let order = self.order;
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             none => {

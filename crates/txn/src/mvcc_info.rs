@@ -40,7 +40,8 @@ pub fn mvcc_by_key(
     };
     let reader = MvccReader::new(view);
     let mut writes = reader.records(&key, Timestamp::MAX);
-    let (mut records, mut size) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut size = 0;
     while records.len() < MVCC_INFO_RECORDS_MAX
         && let Some((commit_ts, write)) = writes.next()?
     {

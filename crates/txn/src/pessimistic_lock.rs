@@ -76,7 +76,8 @@ pub fn pessimistic_lock(
     }
     let reader = MvccReader::new(view);
     let mut writer = MvccWriter::new();
-    let (mut found, mut size) = (Vec::with_capacity(request.keys.len()), ResponseSize::default());
+    let mut found = Vec::with_capacity(request.keys.len());
+    let mut size = ResponseSize::default();
     for (key, assertion) in &request.keys {
         match lock_key(&reader, &mut writer, request, key, *assertion)? {
             Ok(locked) => {

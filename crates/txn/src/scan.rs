@@ -40,7 +40,9 @@ pub fn scan(
     let mut found = ScanBuffer::default();
     let mut remaining = part_of_region(&request.start, &request.end, region);
     while let Some(range) = remaining.take().filter(|_| found.pairs.len() < request.limit) {
-        let (pair_count, scanned_count, size) = (found.pairs.len(), found.scanned, found.size);
+        let pair_count = found.pairs.len();
+        let scanned_count = found.scanned;
+        let size = found.size;
         let mut records = Scanner::open(view, request.into(), rules, &range, false)?;
         let refusal = found.fill_from(&mut records, request, rules)?;
         // The scan has read up to its last key, or else the whole range.
@@ -53,7 +55,8 @@ pub fn scan(
             return Ok(refusal.map_or(Ok(found.pairs), Err));
         }
         found.pairs.truncate(pair_count);
-        (found.scanned, found.size) = (scanned_count, size);
+        found.scanned = scanned_count;
+        found.size = size;
         let mut both = Scanner::open(view, request.into(), rules, &scanned, true)?;
         if let Some(refusal) = found.fill_from(&mut both, request, rules)? {
             return Ok(Err(refusal));
@@ -95,7 +98,8 @@ pub(crate) fn part_of_region(start: &Key, end: &Key, region: &KeyRange) -> Optio
 
 /// Splits a range after a key, and returns the part up to the key and the part behind it.
 fn split_at_key(range: &KeyRange, last: &EncodedKey, order: Order) -> (KeyRange, Option<KeyRange>) {
-    let (start, end) = (range.start().clone(), range.end().clone());
+    let start = range.start().clone();
+    let end = range.end().clone();
     let (scanned, unscanned) = match order {
         Order::Forward => {
             let after = Bytes::from(end_of_records(last.as_bytes()));

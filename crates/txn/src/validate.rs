@@ -32,7 +32,8 @@ pub fn are_unchanged(
             return Ok(false);
         }
         let mut records = view.iter(Cf::Write, range, Order::Forward);
-        let (mut current, mut versions) = (bytes::Bytes::new(), 0);
+        let mut current = bytes::Bytes::new();
+        let mut versions = 0;
         while let Some((stored, _)) = records.next_key()? {
             examined += 1;
             let older = codec::split_version(&stored).filter(|(_, ts)| *ts <= start_ts);
@@ -41,7 +42,8 @@ pub fn are_unchanged(
             };
             versions += 1;
             if *key != current {
-                (current, versions) = (stored.slice_ref(key), 1);
+                current = stored.slice_ref(key);
+                versions = 1;
             } else if versions == VERSIONS_BEFORE_SEEK {
                 let rest = KeyRange::new(end_of_records(key), range.end().clone());
                 records = view.iter(Cf::Write, &rest.unwrap_or(KeyRange::EMPTY), Order::Forward);

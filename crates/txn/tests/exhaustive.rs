@@ -343,7 +343,8 @@ impl Model {
     fn deliver(&self, state: &mut State, message: Message, client_waits: bool) {
         let Message { from: number, request, .. } = message;
         let view = state.snapshot();
-        let (start_ts, primary) = (state.clients[number].start_ts, number);
+        let start_ts = state.clients[number].start_ts;
+        let primary = number;
         match request {
             Request::Prewrite(key_index, generation) => {
                 let read = state.clients[number].values_read[0].expect("it has read");

@@ -40,7 +40,8 @@ pub(super) fn gone_per_write(program: &Path) -> Result<f64> {
         ensure!(status.success(), "{} under lackey: {status}", program.display());
         Ok(gone)
     };
-    let (once, twice) = (of(ROUNDS)?, of(2 * ROUNDS)?);
+    let once = of(ROUNDS)?;
+    let twice = of(2 * ROUNDS)?;
     ensure!(twice > once, "lackey has traced nothing");
     Ok((twice - once) as f64 / (ROUNDS * WRITES) as f64)
 }
@@ -50,7 +51,9 @@ pub(super) fn gone_per_write(program: &Path) -> Result<f64> {
 /// `I  04001060,3` is an instruction of three bytes; ` L 1ffefff980,8` is a read, `S` a write, and
 /// `M` both.
 fn gone(mut trace: impl BufRead, apart: u64) -> Result<u64> {
-    let (mut touched, mut now, mut count) = (BTreeMap::new(), 0, 0);
+    let mut touched = BTreeMap::new();
+    let mut now = 0;
+    let mut count = 0;
     let mut text = Vec::new();
     while trace.read_until(b'\n', &mut text)? > 0 {
         match text.as_slice() {

@@ -95,7 +95,8 @@ impl BackupCheck<'_> {
     /// Writes the data, a tenth of it as raw keys. Those come first, because a raw write that times
     /// out in a write stall is not repeated.
     fn load(&self, cluster: &ProcessCluster) -> Result<()> {
-        let (began, keys) = (Instant::now(), self.plan.mib * 1024 * 1024 / VALUE_SIZE);
+        let began = Instant::now();
+        let keys = self.plan.mib * 1024 * 1024 / VALUE_SIZE;
         for (workload, keys) in [("scan", keys / 10), ("snapshot-scan", keys - keys / 10)] {
             let flags = format!(
                 "--timeout 120 --workload {workload} --keys {keys} --value-size {VALUE_SIZE} \

@@ -92,7 +92,8 @@ fn fill(
     plan: &Plan,
     mut at: impl FnMut(u64) -> Result<()>,
 ) -> Result<()> {
-    let (keys, bytes) = (plan.keys.to_string(), plan.value_size.to_string());
+    let keys = plan.keys.to_string();
+    let bytes = plan.value_size.to_string();
     let mut child = Command::new(client)
         .args([scheduler, verb, &keys, &bytes])
         .stdout(Stdio::piped())

@@ -11,7 +11,8 @@ pub(crate) fn svg(title: &str, unit: &str, curves: &[Curve]) -> String {
     let all = || curves.iter().flat_map(|(_, points)| points);
     let (x_step, x_max) = scale(all().map(|point| point.0));
     let (y_step, y_max) = scale(all().map(|point| point.1));
-    let (x, y) = (|at: f64| 70.0 + 600.0 * at / x_max, |at: f64| 330.0 - 290.0 * at / y_max);
+    let x = |at: f64| 70.0 + 600.0 * at / x_max;
+    let y = |at: f64| 330.0 - 290.0 * at / y_max;
     let ticks = |step: f64, max: f64| (0..=(max / step) as u32).map(move |it| f64::from(it) * step);
     let mut body = text(70.0, 22.0, "font-weight='bold'", title);
     for tick in ticks(y_step, y_max) {

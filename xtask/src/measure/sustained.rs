@@ -141,7 +141,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
             "disk",
             "MiB",
         ]);
-        let (mut curves, mut disk_curves) = (Vec::new(), Vec::new());
+        let mut curves = Vec::new();
+        let mut disk_curves = Vec::new();
         let mut measure = |name: String, case: &dyn Fn(&Path) -> Result<SustainedRun>| {
             let result = servers::in_folder(&plan.common.data_dir, "sustained", case);
             has_passed &= result.as_ref().is_ok_and(|run| run.errors == 0.0);
@@ -178,7 +179,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
                 for binary in &binaries {
                     let name = binary.file_name().unwrap_or_default().display();
                     measure(format!("{name}, {api}, stores: {stores}"), &|folder| {
-                        let (memory, more) = (plan.memory_mib << 20, plan.set.join("\n"));
+                        let memory = plan.memory_mib << 20;
+                        let more = plan.set.join("\n");
                         let config = format!("[store]\nmemory-bytes = {memory}\n{more}");
                         let cluster = servers::cluster(binary, stores as usize, folder, &config)?;
                         measure_kiva(plan, size, workloads, &binaries[0], cluster)
@@ -214,7 +216,8 @@ fn measure_kiva(
     mut cluster: ProcessCluster,
 ) -> Result<SustainedRun> {
     let bench = |workload: &str, seconds: u64| {
-        let (schedulers, keys) = (cluster.schedulers(), plan.keys(size));
+        let schedulers = cluster.schedulers();
+        let keys = plan.keys(size);
         let clients = (256 / plan.batch).max(32);
         let flags = format!(
             "--schedulers {schedulers} --workload {workload} --keys {keys} --value-size {size} \
@@ -328,10 +331,12 @@ fn counters(cluster: &ProcessCluster) -> Result<String> {
 
 /// Starts another store, and returns the bytes written until it has all regions.
 fn add_store(cluster: &mut ProcessCluster) -> Result<f64> {
-    let (before, stores) = (written_bytes(&cluster.data_dir(Store(0)))?, cluster.store_count() + 1);
+    let before = written_bytes(&cluster.data_dir(Store(0)))?;
+    let stores = cluster.store_count() + 1;
     cluster.start(Store(stores - 1))?;
     for _ in 0..100 {
-        let (is_done, written) = (servers::is_replicated(cluster)?, settle(cluster)?);
+        let is_done = servers::is_replicated(cluster)?;
+        let written = settle(cluster)?;
         if is_done {
             return Ok(written * stores as f64 - before);
         }

@@ -42,7 +42,8 @@ pub(super) fn of_binary(root: &Path, target: &str) -> Result<String> {
 fn libraries(metadata: &Value) -> Result<Vec<&Value>> {
     let packages = || items(&metadata["packages"]);
     let binary = packages().find(|package| package["name"] == "kiva-cli").context("no kiva-cli")?;
-    let (mut reached, mut open) = (BTreeSet::new(), vec![&binary["id"]]);
+    let mut reached = BTreeSet::new();
+    let mut open = vec![&binary["id"]];
     while let Some(id) = open.pop() {
         if !reached.insert(id.as_str()) {
             continue;

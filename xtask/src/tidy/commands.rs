@@ -152,7 +152,8 @@ fn snippets(document: &File) -> Vec<(usize, String)> {
             line
         };
         if line.starts_with("```") {
-            (in_block, open) = (!in_block, None);
+            in_block = !in_block;
+            open = None;
         } else if in_block {
             let (start, before) = open.take().unwrap_or((position + 1, String::new()));
             let line = format!("{before} {}", line.trim_start_matches("$ "));

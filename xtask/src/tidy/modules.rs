@@ -62,7 +62,8 @@ fn check_crate(repo: &Repo, name: &str) -> Vec<Finding> {
 
 /// Returns true if `from` imports `to`, directly or through other modules.
 fn reaches(imports: &Imports<'_>, from: &str, to: &str) -> bool {
-    let (mut seen, mut next) = (BTreeSet::from([from]), vec![from]);
+    let mut seen = BTreeSet::from([from]);
+    let mut next = vec![from];
     while let Some(module) = next.pop() {
         if module == to {
             return true;

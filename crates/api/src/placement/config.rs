@@ -120,7 +120,8 @@ pub struct StoreSettings {
 
 impl Default for StoreSettings {
     fn default() -> Self {
-        let (leader_weight, data_weight) = (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
+        let leader_weight = DEFAULT_WEIGHT;
+        let data_weight = DEFAULT_WEIGHT;
         Self { leader_weight, data_weight, arriving_max: 0, labels: Vec::new() }
     }
 }

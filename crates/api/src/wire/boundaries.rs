@@ -42,8 +42,8 @@ pub fn region_for(mode: KeyMode, region: &Region) -> metapb::Region {
 
 /// Converts the boundaries of an encoded region for a client of this mode.
 pub fn wire_region_for(mode: KeyMode, region: metapb::Region) -> metapb::Region {
-    let (start_key, end_key) =
-        (bound_for(mode, &region.start_key), bound_for(mode, &region.end_key));
+    let start_key = bound_for(mode, &region.start_key);
+    let end_key = bound_for(mode, &region.end_key);
     if (&start_key, &end_key) == (&region.start_key, &region.end_key) {
         return region;
     }
@@ -64,7 +64,8 @@ pub fn bound_for(mode: KeyMode, stored: &Bytes) -> Bytes {
 
 /// True when a region can contain keys of this mode.
 pub fn has_keys_of(mode: KeyMode, region: &Region) -> bool {
-    let (start, end) = (region.range.start(), region.range.end());
+    let start = region.range.start();
+    let end = region.range.end();
     mode == KeyMode::Raw || end.is_empty() || bound_for(mode, start) != bound_for(mode, end)
 }
 
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn the_mode_of_a_client_is_detected_from_its_keys() {
-        let (encoded, raw) = (Key::from("k").encode().0, Bytes::from("k"));
+        let encoded = Key::from("k").encode().0;
+        let raw = Bytes::from("k");
         let empty = Bytes::new();
         assert_eq!(mode_of_key(&encoded), KeyMode::Txn);
         assert_eq!((mode_of_key(&raw), mode_of_key(&empty)), (KeyMode::Raw, KeyMode::Raw));

@@ -124,7 +124,8 @@ fn encode_version(version: KeyVersion) -> CommittedVersion {
 
 fn decode_version(version: CommittedVersion) -> KeyVersion {
     let CommittedVersion { key, start_ts, commit_ts, value, old_value } = version;
-    let (start_ts, commit_ts) = (Timestamp(start_ts), Timestamp(commit_ts));
+    let start_ts = Timestamp(start_ts);
+    let commit_ts = Timestamp(commit_ts);
     KeyVersion { key: Key(key), start_ts, commit_ts, value, old_value }
 }
 

@@ -43,7 +43,8 @@ impl RegionDetail {
 
     /// Decodes the details of a region; `None` if the response has no region.
     pub fn decode(r: kivapb::DescribeRegionResponse) -> Result<Option<Self>, DecodeError> {
-        let (found, load) = (r.region.unwrap_or_default(), r.load.unwrap_or_default());
+        let found = r.region.unwrap_or_default();
+        let load = r.load.unwrap_or_default();
         let Some(info) = RegionInfo::decode(found.region, found.leader)? else {
             return Ok(None);
         };

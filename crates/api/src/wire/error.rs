@@ -290,7 +290,8 @@ pub fn decode_key_error(error: kvrpcpb::KeyError) -> KeyError {
         };
     }
     if let Some(missing) = error.txn_not_found {
-        let (start_ts, primary) = (Timestamp(missing.start_ts), Key(missing.primary_key));
+        let start_ts = Timestamp(missing.start_ts);
+        let primary = Key(missing.primary_key);
         return if error.abort.is_empty() {
             KeyError::TxnNotFound { start_ts, primary }
         } else {

@@ -175,7 +175,8 @@ impl ResolveLocks {
         let mut txns = self.decisions.iter().map(info);
         match (txns.next(), self.decisions.len()) {
             (Some(txn), 1) => {
-                (request.start_version, request.commit_version) = (txn.txn, txn.status);
+                request.start_version = txn.txn;
+                request.commit_version = txn.status;
             }
             (first, _) => request.txn_infos = first.into_iter().chain(txns).collect(),
         }

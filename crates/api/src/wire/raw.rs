@@ -131,7 +131,8 @@ impl RawBatchPut {
 
     /// Decodes the request.
     pub fn decode(request: RawBatchPutRequest) -> RawResult<Self> {
-        let (ttls, pairs) = (request.ttls.len(), request.pairs.len());
+        let ttls = request.ttls.len();
+        let pairs = request.pairs.len();
         if ttls > 1 && ttls != pairs {
             return Err(format!(
                 "{ttls} TTLs for {pairs} pairs: send none, one for all, or one for each"

@@ -17,7 +17,9 @@ impl RawSnapshotCall {
             RawSnapshotStep::Begin => Kind::Begin,
             RawSnapshotStep::Confirm => Kind::Confirm,
             RawSnapshotStep::Scan { cf, start, end } => {
-                (request.cf, request.start_key, request.end_key) = (cf, start.0, end.0);
+                request.cf = cf;
+                request.start_key = start.0;
+                request.end_key = end.0;
                 Kind::Scan
             }
             RawSnapshotStep::Renew => Kind::Renew,

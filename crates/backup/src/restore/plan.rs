@@ -132,7 +132,8 @@ impl RestorePlan {
             keys.ranges().iter().map(|range| DataSet { range: range.clone(), ..set.clone() })
         });
         let inexact_sets = inexact_sets.filter_map(|set| scope.clip(&set)).collect();
-        let (mut targets, mut files) = (Vec::<RestoreTarget>::new(), Vec::new());
+        let mut targets = Vec::<RestoreTarget>::new();
+        let mut files = Vec::new();
         for (set, file) in select_files(&point, &manifests) {
             let Some(source) = scope.clip(set) else { continue };
             let keys = file.keys.within(&source.range);
@@ -153,7 +154,8 @@ impl RestorePlan {
         let wants_metadata =
             scope.has_metadata() && request.rewrite.is_none() && !request.skips_metadata;
         let with_metadata = if wants_metadata { &manifests[..] } else { &[] };
-        let (backup, timestamp) = (point.backup, point.timestamp);
+        let backup = point.backup;
+        let timestamp = point.timestamp;
         Ok(Self {
             backup,
             timestamp,
@@ -233,7 +235,8 @@ fn select_files<'a>(
     point: &RestorePoint,
     manifests: &'a [BackupManifest],
 ) -> Vec<(&'a DataSet, PlannedFile)> {
-    let (mut selected, mut replaced_later) = (Vec::new(), Vec::new());
+    let mut selected = Vec::new();
+    let mut replaced_later = Vec::new();
     // From the last step back, so that each knows the ranges that a later copy replaces.
     for (step, ((folder, window), manifest)) in point.steps.iter().zip(manifests).enumerate().rev()
     {
@@ -247,7 +250,8 @@ fn select_files<'a>(
             };
             let mut select = |files: &[DataFile], layer, window, keys: &RangeSet| {
                 for entry in files.iter().rev().cloned() {
-                    let (folder, keys) = (folder.clone(), keys.within(&entry.range));
+                    let folder = folder.clone();
+                    let keys = keys.within(&entry.range);
                     let file = PlannedFile { layer, target: 0, folder, entry, window, keys };
                     selected.push((set, file));
                 }
@@ -288,7 +292,8 @@ impl RestoreTarget {
     /// Creates the target of a data set within the prefix `rewrite.from`.
     fn new(source: &DataSet, rewrite: &PrefixRewrite, keyspace: Option<&String>) -> Self {
         let PrefixRewrite { from, to } = rewrite;
-        let (start, end) = (source.range.start(), source.range.end());
+        let start = source.range.start();
+        let end = source.range.end();
         // An end beyond the prefix is the end of that prefix, and becomes that of the new one.
         let end = if !end.is_empty() && end.starts_with(from) {
             replace_prefix(end.clone(), from, to)

@@ -95,8 +95,8 @@ impl BackupJob<'_> {
 
 impl fmt::Display for RestoreState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (location, time) =
-            (self.location.escape_debug(), format_time(Timestamp(self.timestamp)));
+        let location = self.location.escape_debug();
+        let time = format_time(Timestamp(self.timestamp));
         write!(f, "{location} as of {time}, {} of {} files written", self.files_done, self.files)
     }
 }

@@ -82,7 +82,9 @@ impl S3Settings {
         let root = Path::from_url_path(url.path()).map_err(|_| "the path in the URL is invalid")?;
         let mut endpoint = variable("AWS_ENDPOINT_URL_S3").or(variable("AWS_ENDPOINT_URL"));
         let mut region = variable("AWS_REGION").or(variable("AWS_DEFAULT_REGION"));
-        let (mut uses_role, mut is_virtual_host, mut has_checksum) = (false, false, true);
+        let mut uses_role = false;
+        let mut is_virtual_host = false;
+        let mut has_checksum = true;
         let mut encryption = Vec::new();
         for (name, value) in url.query_pairs() {
             match (&*name, &*value) {
@@ -150,7 +152,8 @@ impl S3Settings {
                     .to_owned());
             }
         };
-        let (bucket, ca_bundle) = (bucket.to_owned(), variable("AWS_CA_BUNDLE"));
+        let bucket = bucket.to_owned();
+        let ca_bundle = variable("AWS_CA_BUNDLE");
         Ok(Self {
             bucket,
             root,

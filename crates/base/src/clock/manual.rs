@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn sleeps_end_in_the_order_of_their_deadlines() {
-        let (clock, wakes) = (ManualClock::default(), WakeLog::default());
+        let clock = ManualClock::default();
+        let wakes = WakeLog::default();
         let [mut a, mut b, mut c, mut d] =
             [3, 1, 2, 2].map(|seconds| clock.sleep(seconds * SECOND));
         for (name, sleep) in [('a', &mut a), ('b', &mut b), ('c', &mut c), ('d', &mut d)] {
@@ -217,8 +218,10 @@ mod tests {
 
     #[test]
     fn a_sleep_counts_from_its_call_and_wakes_the_last_waker() {
-        let (clock, wakes) = (ManualClock::default(), WakeLog::default());
-        let (mut late, mut moved) = (clock.sleep(SECOND), clock.sleep(2 * SECOND));
+        let clock = ManualClock::default();
+        let wakes = WakeLog::default();
+        let mut late = clock.sleep(SECOND);
+        let mut moved = clock.sleep(2 * SECOND);
         clock.advance(SECOND);
         assert!(wakes.poll('-', &mut late).is_ready(), "it was not polled before");
         assert!(wakes.poll('a', &mut moved).is_pending());
@@ -229,8 +232,10 @@ mod tests {
 
     #[test]
     fn a_dropped_sleep_wakes_no_task() {
-        let (clock, wakes) = (ManualClock::default(), WakeLog::default());
-        let (mut a, mut b) = (clock.sleep(SECOND), clock.sleep(SECOND));
+        let clock = ManualClock::default();
+        let wakes = WakeLog::default();
+        let mut a = clock.sleep(SECOND);
+        let mut b = clock.sleep(SECOND);
         assert!(wakes.poll('a', &mut a).is_pending());
         assert!(wakes.poll('b', &mut b).is_pending());
         drop(a);

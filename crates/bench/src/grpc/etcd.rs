@@ -102,7 +102,8 @@ impl Etcd {
         range: &KeyRange,
         mut visit: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), CliError> {
-        let (key, range_end) = (range.start().clone(), range.end().clone());
+        let key = range.start().clone();
+        let range_end = range.end().clone();
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
         // Start of a pair that continues in the next part.
         let mut rest = Vec::new();
@@ -122,7 +123,8 @@ impl Etcd {
 
     /// Starts a watch at the next revision.
     pub(crate) async fn watch(&self, range: &KeyRange) -> Result<EtcdWatch, CliError> {
-        let (key, range_end) = (range.start().clone(), range.end().clone());
+        let key = range.start().clone();
+        let range_end = range.end().clone();
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([request]).chain(stream::pending());
@@ -137,7 +139,8 @@ impl Etcd {
 fn visit_pairs(list: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> usize {
     let mut size = 0;
     for (number, pair) in MessageFields::of(list).flatten() {
-        let (mut key, mut value) = (&[][..], &[][..]);
+        let mut key = &[][..];
+        let mut value = &[][..];
         for field in MessageFields::of(pair).flatten() {
             match field {
                 (KEY, bytes) => key = bytes,

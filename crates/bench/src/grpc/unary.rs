@@ -49,7 +49,8 @@ impl UnaryConnection {
     ) -> Result<(), Status> {
         let response = self.channel.send(to_http(path, Request::new(message.into_frame(None)?)));
         let call = async {
-            let (mut response, mut header_left) = (response.await?, HEADER_SIZE);
+            let mut response = response.await?;
+            let mut header_left = HEADER_SIZE;
             while let Some(frame) = response.body_mut().frame().await {
                 match frame?.into_data() {
                     Ok(mut part) => {

@@ -24,7 +24,8 @@ impl ClientWorkload<'_> {
     pub(super) async fn update(&mut self, etcd: &Etcd) -> Result<u64, CliError> {
         let index = self.own_index(0);
         let (key, value, sequence) = self.next_write(KeyFamily::Raw, index);
-        let (known, mut conflicts) = (self.etcd.revisions.entry(index).or_default(), 0);
+        let known = self.etcd.revisions.entry(index).or_default();
+        let mut conflicts = 0;
         let outcome = loop {
             match etcd.put_if_unchanged(key.clone(), value.clone(), *known).await {
                 Ok((true, revision)) => {
@@ -41,10 +42,13 @@ impl ClientWorkload<'_> {
 
     /// Returns the number of pairs.
     pub(super) async fn list(&mut self, etcd: &Etcd) -> Result<u64, CliError> {
-        let (seed, keys) = (self.plan.seed, self.plan.keys);
+        let seed = self.plan.seed;
+        let keys = self.plan.keys;
         let [start, last] = [0, keys - 1].map(|index| value::key(KeyFamily::Raw, seed, index));
         let range = KeyRange::new(start, [&last[..], &[0]].concat()).expect("in this order");
-        let (sample, mut count, mut is_right) = (self.random.below(keys), 0, true);
+        let sample = self.random.below(keys);
+        let mut count = 0;
+        let mut is_right = true;
         let check = |key: &[u8], found: &[u8]| {
             is_right &= value::index_of(key) == Some(count)
                 && (count != sample || value::sequence_of(seed, count, found).is_some());

@@ -272,7 +272,8 @@ impl GrantArgs {
             } else {
                 within(range.end())
             };
-            let (keys, permission) = (mode.into(), self.access.permission());
+            let keys = mode.into();
+            let permission = self.access.permission();
             grants.push(Grant { keys, start: within(range.start()), end, permission });
         }
         Ok(grants)
@@ -323,7 +324,8 @@ fn list_roles(
         }
         for Grant { keys, start, end, permission } in grants {
             let keys = if *keys == GrantedKeys::Raw { "raw" } else { "txn" };
-            let (start, end) = (bound(start, "-∞", encoding), bound(end, "+∞", encoding));
+            let start = bound(start, "-∞", encoding);
+            let end = bound(end, "+∞", encoding);
             table.row([printable(role), permission.name().into(), keys.into(), start, end]);
         }
     }

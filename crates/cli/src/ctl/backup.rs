@@ -158,7 +158,8 @@ pub(crate) async fn run(
         }
         BackupCommand::Expire(args) => expire(&args, out).await?,
         BackupCommand::Release { location } => {
-            let (location, bar) = (open_location(&location, None)?, StageBar::hidden());
+            let location = open_location(&location, None)?;
+            let bar = StageBar::hidden();
             let limits = ConcurrencyArg::ONE.with_rate(None);
             let job = start_job(connection, &location, limits, &bar).await?;
             job.release().await.map_err(exit::from_backup)?;
@@ -188,7 +189,8 @@ async fn create(
         resumes: args.resume,
         skips_raw_snapshot: args.no_raw_snapshot,
     };
-    let (location, bar) = (args.location.open()?, StageBar::new());
+    let location = args.location.open()?;
+    let bar = StageBar::new();
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
     let created = job.create(&request).await;

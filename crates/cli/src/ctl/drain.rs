@@ -92,7 +92,8 @@ async fn wait_for_no_leaders(
     };
     let all = leaders().await?;
     let bar = progress::over_count(all, "moving leaders");
-    let (mut left, mut give_up) = (all, Instant::now() + timeout);
+    let mut left = all;
+    let mut give_up = Instant::now() + timeout;
     while left > 0 && Instant::now() < give_up {
         sleep(POLL_INTERVAL).await;
         // A new leader of the scheduler does not know of the drain.
@@ -102,7 +103,8 @@ async fn wait_for_no_leaders(
         }
         let now_left = leaders().await?;
         if now_left < left {
-            (left, give_up) = (now_left, Instant::now() + timeout);
+            left = now_left;
+            give_up = Instant::now() + timeout;
             bar.set_position(all - left);
         }
     }

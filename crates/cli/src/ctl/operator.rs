@@ -164,7 +164,8 @@ pub(super) fn object(operator: &OperatorInfo) -> Value {
 
 /// Returns a summary in one line.
 pub(super) fn summary(operator: &OperatorInfo) -> String {
-    let (description, status) = (&operator.description, status(operator.status));
+    let description = &operator.description;
+    let status = status(operator.status);
     format!("{description}, {status}: {}", steps(operator))
 }
 

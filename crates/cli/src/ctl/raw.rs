@@ -154,7 +154,8 @@ pub(crate) async fn run(
             return scan::show_value(&key, value.as_deref(), style(&plain), out);
         }
         RawCommand::Put { key, value, ttl } => {
-            let (key, value) = (Key(parse(&key)?), value.get(encoding)?);
+            let key = Key(parse(&key)?);
+            let value = value.get(encoding)?;
             raw().await?.put_with_ttl(key, value, ttl.get()).await?;
             done(out)?;
         }
@@ -221,7 +222,8 @@ pub(crate) async fn run(
         }
         RawCommand::Cas { key, value, previous, ttl } => {
             let previous = previous.map(|previous| parse(&previous)).transpose()?;
-            let (key, value) = (Key(parse(&key)?), value.get(encoding)?);
+            let key = Key(parse(&key)?);
+            let value = value.get(encoding)?;
             let raw = raw().await?;
             return swap(&raw, key, value, previous, ttl.get(), encoding, out).await;
         }
@@ -258,7 +260,8 @@ async fn show_scan(
     style: Style,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let (range, limit) = (args.range(encoding)?, args.limit);
+    let range = args.range(encoding)?;
+    let limit = args.limit;
     let raw = raw().await?;
     let shown = if args.keys_only {
         let keys = if args.reverse {

@@ -236,7 +236,8 @@ pub(crate) async fn run(
             }
             show(&regions, encoding, out)?;
             if region_ids.len() < keys.len() {
-                let (count, all) = (region_ids.len(), keys.len());
+                let count = region_ids.len();
+                let all = keys.len();
                 return Err(CliError::refused(format!(
                     "only {count} of {all} splits are finished"
                 ))
@@ -335,7 +336,8 @@ fn describe(found: &RegionDetail, encoding: Encoding, out: &mut Output) -> Resul
     let size = thousands(found.size_bytes);
     let keys = counted(found.keys, "key");
     out.line(&format!("size      about {size} bytes, {keys}"))?;
-    let (reads, writes) = (thousands(found.load.keys_read), thousands(found.load.keys_written));
+    let reads = thousands(found.load.keys_read);
+    let writes = thousands(found.load.keys_written);
     out.line(&format!("load      {reads} reads/s, {writes} writes/s"))?;
     let doing = found.operator.as_ref().map_or("none".to_owned(), operator::summary);
     out.line(&format!("operator  {doing}"))?;

@@ -20,7 +20,8 @@ pub(super) async fn run(
 ) -> Result<ExitStatus, CliError> {
     let mut table =
         Table::new(&["region", "store", "peer", "applied", "keys", "bytes", "checksum", "result"]);
-    let (mut different, mut undecided) = (Vec::new(), Vec::new());
+    let mut different = Vec::new();
+    let mut undecided = Vec::new();
     for id in regions {
         let Some(comparison) = client.compare_replicas(*id).await? else {
             return Err(CliError::refused(format!("no region has the id {id}")));
@@ -62,7 +63,8 @@ pub(super) async fn run(
 
 fn row(comparison: &Comparison, answer: &ReplicaAnswer) -> [String; 8] {
     let peer = format!("{}{}", answer.peer.id, role(&answer.peer));
-    let [region, store] = [comparison.region.to_string(), answer.peer.store.to_string()];
+    let region = comparison.region.to_string();
+    let store = answer.peer.store.to_string();
     let digest = match &answer.digest {
         Ok(digest) => digest,
         Err(error) => {

@@ -68,7 +68,8 @@ fn row(found: &RegionDetail, largest: u64, encoding: Encoding) -> [String; 6] {
 fn bar(size: u64, largest: u64) -> String {
     const PARTS: [char; 8] = [' ', '▏', '▎', '▍', '▌', '▋', '▊', '▉'];
     let eighths = u128::from(size) * u128::from(BAR_SIZE) * 8 / u128::from(largest.max(1));
-    let (whole, part) = (eighths as usize / 8, eighths as usize % 8);
+    let whole = eighths as usize / 8;
+    let part = eighths as usize % 8;
     let mut bar = "█".repeat(whole);
     if part > 0 || whole == 0 {
         bar.push(PARTS[part.max(1)]);

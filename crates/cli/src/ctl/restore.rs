@@ -84,7 +84,8 @@ pub(crate) async fn run(
 ) -> Result<ExitStatus, CliError> {
     let Some(location) = &args.location else { return abandon(connection, out).await };
     let request = request(args)?;
-    let (location, bar) = (open_location(location, args.key_file.as_deref())?, StageBar::new());
+    let location = open_location(location, args.key_file.as_deref())?;
+    let bar = StageBar::new();
     let location = location.with_series(args.series.clone());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
@@ -118,7 +119,8 @@ fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
 }
 
 fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<(), CliError> {
-    let (time, backup) = (format_time(report.timestamp), &report.backup);
+    let time = format_time(report.timestamp);
+    let backup = &report.backup;
     if out.is_json() {
         out.object(&json!({
             "backup": backup,

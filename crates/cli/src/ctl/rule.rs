@@ -158,7 +158,8 @@ fn rule(
 fn show(rules: &[RuleSpec], encoding: Encoding, out: &mut Output) -> Result<ExitStatus, CliError> {
     let mut table = Table::new(&["rule", "level", "start", "end", "peers", "constraints"]);
     for rule in rules {
-        let (start, end) = (rule.range.start(), rule.range.end());
+        let start = rule.range.start();
+        let end = rule.range.end();
         let role = match rule.role {
             RuleRole::Voter => "voter",
             RuleRole::Follower => "follower",

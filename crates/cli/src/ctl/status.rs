@@ -41,7 +41,8 @@ async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), C
         }
     };
     let mut answers = FuturesUnordered::from_iter(connection.schedulers.iter().map(ask));
-    let (mut leaderless, mut errors) = (None, Vec::new());
+    let mut leaderless = None;
+    let mut errors = Vec::new();
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(answer) if answer.1.fault_tolerance.is_some() => return Ok(answer),

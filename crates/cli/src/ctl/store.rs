@@ -300,7 +300,9 @@ fn describe(found: &StoreDetail, out: &mut Output) -> Result<ExitStatus, CliErro
     }
     let disk = disk.map_or("not reported yet".to_owned(), |disk| {
         let of = |bytes| thousands(bytes);
-        let (used, free, all) = (of(disk.used), of(disk.available), of(disk.capacity));
+        let used = of(disk.used);
+        let free = of(disk.available);
+        let all = of(disk.capacity);
         format!("{used} bytes used, {free} free of {all}")
     });
     let lost_peers = match found.lost_below {

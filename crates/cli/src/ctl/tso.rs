@@ -29,7 +29,8 @@ pub(crate) async fn run(
     let mut table = Table::new(&["timestamp", "unix ms", "logical"]);
     for _ in 0..args.count {
         let ts = client.timestamp().await?;
-        let (physical_ms, logical) = (ts.physical_ms(), ts.logical());
+        let physical_ms = ts.physical_ms();
+        let logical = ts.logical();
         if out.is_json() {
             out.object(&json!({
                 "timestamp": ts.0,

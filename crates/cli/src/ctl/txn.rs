@@ -133,8 +133,10 @@ pub(crate) async fn run(
             commit(transaction, out).await?;
         }
         TxnCommand::Scan { scan: args, at } => {
-            let (range, limit) = (args.range(encoding)?, args.limit);
-            let (snapshot, style) = (snapshot(connection, &at).await?, style(&args.plain));
+            let range = args.range(encoding)?;
+            let limit = args.limit;
+            let snapshot = snapshot(connection, &at).await?;
+            let style = style(&args.plain);
             if args.keys_only && !args.reverse {
                 let keys = snapshot.scan_keys(range, limit).await?;
                 scan::show_keys(&keys, style, out)?;

@@ -156,7 +156,8 @@ fn show(status: &UpgradeStatus, out: &mut Output) -> Result<(), CliError> {
 /// Says what happens next.
 fn summary(status: &UpgradeStatus) -> String {
     let UpgradeStatus { cluster_version, target_version: target, is_held, .. } = *status;
-    let (outdated, all) = (status.outdated().count(), status.nodes.len());
+    let outdated = status.outdated().count();
+    let all = status.nodes.len();
     if cluster_version == target {
         return ["up to date", if is_held { "; upgrades are held" } else { "" }].concat();
     }
@@ -164,7 +165,8 @@ fn summary(status: &UpgradeStatus) -> String {
         _ if outdated > 0 => format!("needs the new binary on {outdated} of {all} nodes"),
         Some(time) => {
             let minutes = time.as_secs().div_ceil(60);
-            let (hours, minutes) = (minutes / 60, minutes % 60);
+            let hours = minutes / 60;
+            let minutes = minutes % 60;
             format!("finishes in {hours} h {minutes} min, or with `kiva ctl upgrade finish`")
         }
         None => "finishes with `kiva ctl upgrade finish`".to_owned(),

@@ -45,7 +45,8 @@ impl PortFlags {
         let is_meant = !self.text(flags, "cert-file").is_empty()
             || self.is_set(flags, "client-cert-auth")?
             || self.is_set(flags, "auto-tls")?;
-        let (mut listeners, tls) = (Vec::<Listener>::new(), tls.map(Arc::new));
+        let mut listeners = Vec::<Listener>::new();
+        let tls = tls.map(Arc::new);
         for (socket, url) in bound {
             if is_meant && !is_https(&url) {
                 tracing::warn!(url, "the flags for TLS do not apply to a URL with http");
@@ -78,7 +79,8 @@ impl PortFlags {
         // etcd compares common names literally.
         let common = list("cn", AllowedNames::exact);
         let clients = AllowedNames { common, alternative: list("hostname", str::to_owned) };
-        let (ca, crl) = (self.text(flags, "trusted-ca-file"), flags.text(crl));
+        let ca = self.text(flags, "trusted-ca-file");
+        let crl = flags.text(crl);
         let is_auto = self.is_set(flags, "auto-tls")? && self.text(flags, "cert-file").is_empty();
         let verifies = self.is_set(flags, "client-cert-auth")?
             || !(crl.is_empty() && clients.is_empty())
@@ -145,7 +147,8 @@ fn self_signed(trust: &TlsFiles, folder: &Path, name: &str) -> Result<TlsCredent
             fs::remove_file(path)?;
         }
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        let (purpose, validity) = (CertificateUse::Node(&hosts), validity(LONG_LIFETIME_S));
+        let purpose = CertificateUse::Node(&hosts);
+        let validity = validity(LONG_LIFETIME_S);
         let issued = IssuedCertificate::self_signed(name, purpose, validity);
         NewPair(issued.map_err(exit::from_certificate)?).save(folder, name)?;
     }

@@ -23,7 +23,8 @@ async fn transfer(
     to: &'static str,
 ) -> Result<(), CommitError> {
     let mut txn = client.begin().await.expect("the scheduler answers");
-    let (from_balance, to_balance) = (balance(&mut txn, from).await?, balance(&mut txn, to).await?);
+    let from_balance = balance(&mut txn, from).await?;
+    let to_balance = balance(&mut txn, to).await?;
     txn.put(from, from_balance.wrapping_sub(1).to_le_bytes().to_vec());
     txn.put(to, (to_balance.wrapping_add(1)).to_le_bytes().to_vec());
     txn.commit().await.map(|_| ())
@@ -44,7 +45,8 @@ async fn pessimistic_transfers_wait_for_each_other_and_lose_nothing() {
     let clients = (0..CLIENTS).map(async |number| {
         let mut deadlocks = 0;
         for turn in 0..TRANSFERS {
-            let (one, other) = (ACCOUNTS[turn % 4], ACCOUNTS[(turn + 1) % 4]);
+            let one = ACCOUNTS[turn % 4];
+            let other = ACCOUNTS[(turn + 1) % 4];
             let (from, to) = if number % 2 == 0 { (one, other) } else { (other, one) };
             while let Err(error) = transfer(&client, from, to).await {
                 assert!(matches!(error, CommitError::Deadlock(_)), "{error}");

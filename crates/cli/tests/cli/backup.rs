@@ -67,7 +67,8 @@ impl Site {
         let store = self.client.scheduler().stores().await.expect("ready").remove(0);
         let mut store =
             TikvClient::connect(format!("http://{}", store.address)).await.expect("it runs");
-        let (start_key, end_key) = (start.into(), end.into());
+        let start_key = start.into();
+        let end_key = end.into();
         let request = UnsafeDestroyRangeRequest { start_key, end_key, ..Default::default() };
         assert_eq!(
             store.unsafe_destroy_range(request).await.expect("served").into_inner().error,

@@ -75,7 +75,8 @@ fn the_bank_workload_counts_conflicts_and_loses_nothing() {
         let objects = objects(&bench(&server, &ways).done());
         let summary = objects.last().expect("a summary");
         assert!(summary["operations"].as_u64() > Some(0), "{summary}");
-        let (conflicts, waits) = (summary["conflicts"].as_u64(), !locking.is_empty());
+        let conflicts = summary["conflicts"].as_u64();
+        let waits = !locking.is_empty();
         assert!(conflicts.is_some_and(|conflicts| conflicts > 0 || waits), "{summary}");
         assert_eq!(summary["errors"], 0, "{summary}");
         assert_eq!(summary["verification"]["mismatches"], 0, "{summary}");

@@ -86,7 +86,8 @@ pub(crate) fn replicated(scheduler: &Server, peers: usize) -> Vec<Value> {
 #[test]
 fn a_store_does_not_start_on_the_directory_of_another_cluster() {
     let dir = TestDir::new();
-    let (one, other) = (dir.scheduler("one"), dir.scheduler("other"));
+    let one = dir.scheduler("one");
+    let other = dir.scheduler("other");
     drop(dir.store("store", &one));
     let result = dir.start_refused("store", &other);
     assert_eq!(result.code, Some(1), "{result:?}");
@@ -152,7 +153,8 @@ fn one_of_several_starting_stores_bootstraps_and_the_others_join() {
     let names = ["a", "b", "c"];
     let stores: Vec<Server> = thread::scope(|scope| {
         let start = |name| {
-            let (dir, scheduler) = (&dir, &scheduler);
+            let dir = &dir;
+            let scheduler = &scheduler;
             scope.spawn(move || dir.store(name, scheduler))
         };
         let starting: Vec<_> = names.into_iter().map(start).collect();
@@ -287,7 +289,8 @@ fn a_region_is_split_shown_and_merged() {
     let before = regions(&server).len();
     let right = objects(&server.ctl(&["region", "split", "m", "--json"]).done()).remove(0);
     let left = objects(&server.ctl(&["region", "find", "a", "--json"]).done()).remove(0);
-    let (right, left) = (right["id"].to_string(), left["id"].to_string());
+    let right = right["id"].to_string();
+    let left = left["id"].to_string();
     assert_eq!(regions(&server).len(), before + 1);
     let tree = server.ctl(&["region", "tree"]).done();
     let lines: Vec<_> = tree.lines().collect();

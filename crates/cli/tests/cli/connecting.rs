@@ -65,7 +65,8 @@ fn another_server_at_the_address_is_named() {
         assert!(then.contains("--schedulers"), "{result:?}");
     }
     // The error lists every address.
-    let (one, other) = (foreign(b"", REDIS), foreign(b"", HTTP));
+    let one = foreign(b"", REDIS);
+    let other = foreign(b"", HTTP);
     let result = members(&format!("{one},{other}"));
     let (first, _) = unreachable(&result);
     assert!(first.contains(&one) && first.contains(&other), "{result:?}");

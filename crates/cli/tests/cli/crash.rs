@@ -62,7 +62,8 @@ async fn write(
 ) -> KeyStates {
     let mut states = KeyStates::new();
     for number in first.. {
-        let (key, value) = (key(writer, number), number.to_string());
+        let key = key(writer, number);
+        let value = number.to_string();
         let written = if is_txn(writer) {
             commit(&client, &key, value).await
         } else {
@@ -178,7 +179,8 @@ async fn kill_playground(stores: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().to_str().expect("UTF-8 paths").to_owned();
     let start = || Server::playground(&["--stores", stores, "--data-dir", &path]);
-    let (mut states, mut newest) = (KeyStates::new(), Timestamp::ZERO);
+    let mut states = KeyStates::new();
+    let mut newest = Timestamp::ZERO;
     for round in 1..=rounds() {
         let server = start();
         verify(&server.address, &mut states, round).await;
@@ -200,7 +202,8 @@ async fn stores_stopped_under_load_lose_nothing_and_exit_with_zero() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().to_str().expect("UTF-8 paths").to_owned();
     let start = || Server::playground(&["--data-dir", &path]);
-    let (server, mut states) = (start(), KeyStates::new());
+    let server = start();
+    let mut states = KeyStates::new();
     let address = server.address.clone();
     let stop = || {
         let StoppedServer { status, stderr, .. } = server.signal(Signal::TERM);

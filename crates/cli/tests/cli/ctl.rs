@@ -151,7 +151,8 @@ fn regions_and_stores_are_shown_and_operators_run() {
         serde_json::from_str(&server.ctl(&args).done()).expect("one object")
     };
     let found = object(&["region", "find", "k"]);
-    let (region, store) = (found["id"].to_string(), found["leader"]["store"].to_string());
+    let region = found["id"].to_string();
+    let store = found["leader"]["store"].to_string();
     let shown = object(&["region", "show", &region]);
     assert_eq!(shown["peers"], found["peers"]);
     assert_eq!((&shown["down"], &shown["pending"]), (&serde_json::json!([]), &shown["down"]));

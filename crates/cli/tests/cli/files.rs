@@ -26,7 +26,8 @@ fn an_imported_file_is_exported_byte_for_byte() {
     let server = Server::playground(&["--stores", "1"]);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    let (input, output) = (path("cities.csv"), path("again.csv"));
+    let input = path("cities.csv");
+    let output = path("again.csv");
     fs::write(&input, csv(5_000)).unwrap();
     for mode in ["--raw", "--txn"] {
         let printed = server.ctl(&["import", &input, mode]).done();
@@ -85,7 +86,8 @@ fn every_key_and_value_is_restored_with_its_ttl() {
     ctl(&["raw", "delete-range", "--all"]).done();
     ctl(&["raw", "put", "brief", "1", "--ttl", "100000"]).done();
     ctl(&["raw", "put", "long", "2"]).done();
-    let (jsonl, csv) = (path("ttl.jsonl"), path("ttl.csv"));
+    let jsonl = path("ttl.jsonl");
+    let csv = path("ttl.csv");
     ctl(&["export", &jsonl]).done();
     let lost_ttls = ctl(&["export", &csv]);
     assert_eq!(lost_ttls.code, Some(1), "{lost_ttls:?}");
@@ -114,7 +116,8 @@ fn an_export_writes_to_pipes_and_links_and_keeps_permissions() {
     server.ctl(&["raw", "put", "k", "v"]).done();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
-    let (private, link) = (path("private.csv"), path("link.csv"));
+    let private = path("private.csv");
+    let link = path("link.csv");
     fs::write(&private, "").unwrap();
     fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
     symlink(&private, &link).unwrap();

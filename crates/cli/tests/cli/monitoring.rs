@@ -15,7 +15,8 @@ use crate::process::{Server, kiva};
 
 /// Sends a request, and returns status and body; `None` while the port is closed.
 fn try_http(address: &str, line: &str, body: &str) -> Option<(u16, String)> {
-    let (mut socket, mut answer) = (TcpStream::connect(address).ok()?, String::new());
+    let mut socket = TcpStream::connect(address).ok()?;
+    let mut answer = String::new();
     socket.set_read_timeout(Some(Duration::from_secs(60))).expect("not zero");
     write!(socket, "{line} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len()).ok()?;
     socket.read_to_string(&mut answer).expect("an answer in time");
@@ -211,7 +212,8 @@ fn servers_answer_for_themselves_while_others_are_missing() {
 #[test]
 fn a_json_log_is_rotated_and_its_level_changed_while_the_server_runs() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, rotated) = (directory.path().join("kiva.log"), directory.path().join("kiva.log.1"));
+    let path = directory.path().join("kiva.log");
+    let rotated = directory.path().join("kiva.log.1");
     let flags = ["--stores", "1", "--log-format", "json", "--log-file", path.to_str().unwrap()];
     let server = Server::playground(&flags);
     let put = |body| {

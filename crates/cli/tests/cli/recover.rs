@@ -198,7 +198,8 @@ async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
     old.kill();
     fs::remove_dir_all(dir.path("old")).expect("it has a directory");
 
-    let (from, new) = (dir.path("a"), dir.path("new"));
+    let from = dir.path("a");
+    let new = dir.path("new");
     let recover = ["ctl", "recover", "scheduler", "--from-store", &from, "--data-dir", &new];
     let in_use = kiva(&[&recover[..], &["--yes"]].concat());
     assert!(in_use.stderr.contains("is in use"), "{in_use:?}");

@@ -87,7 +87,8 @@ fn a_follower_serves_the_page_with_and_without_a_leader() {
     status_when(&follower, |it| it["members"][1]["state"] == "follower");
     assert!(get(&follower.address, "/").contains("no store has joined yet"));
 
-    let (dead, alive) = (leader.address.clone(), &follower.address);
+    let dead = leader.address.clone();
+    let alive = &follower.address;
     leader.kill();
     let page = get(&follower.address, "/");
     assert!(page.starts_with("HTTP/1.1 200") && page.contains("has no leader"), "{page}");

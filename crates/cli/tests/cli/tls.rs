@@ -56,7 +56,8 @@ impl CertDir {
 
     /// Starts a playground with the node's certificate, and with these lines in `[security]`.
     fn playground(&self, more: &[&str], security: &str) -> Server {
-        let (config, flags) = (self.path("kiva.toml"), self.flags("node"));
+        let config = self.path("kiva.toml");
+        let flags = self.flags("node");
         std::fs::write(&config, format!("[security]\n{security}")).unwrap();
         Server::playground(&[&["--config", &config], &words(&flags)[..], more].concat())
     }
@@ -74,12 +75,13 @@ fn free_addresses<const N: usize>() -> [String; N] {
 /// Sends `METHOD PATH`, followed by any lines of headers. Returns status and body of the response.
 async fn http(dialer: &Dialer, address: &str, head: &str, body: &str) -> (u16, String) {
     let (line, headers) = head.split_once('\n').unwrap_or((head, "accept: */*"));
-    let (headers, size) = (headers.replace('\n', "\r\n"), body.len());
+    let headers = headers.replace('\n', "\r\n");
+    let size = body.len();
     let request = format!(
         "{line} HTTP/1.0\r\nhost: {address}\r\n{headers}\r\ncontent-length: {size}\r\n\r\n{body}"
     );
-    let (mut stream, mut response) =
-        (dialer.open(address, HttpVersion::Http1).await.unwrap(), String::new());
+    let mut stream = dialer.open(address, HttpVersion::Http1).await.unwrap();
+    let mut response = String::new();
     stream.write_all(request.as_bytes()).await.and(stream.flush().await).unwrap();
     stream.read_to_string(&mut response).await.unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();

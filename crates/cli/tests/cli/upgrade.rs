@@ -85,7 +85,8 @@ fn a_drained_store_leads_nothing_until_the_drain_is_cancelled() {
     let stores = server.ctl(&["store", "list", "--json"]).done();
     let stores = stores.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let store = stores.max_by_key(|store| store["leaders"].as_u64()).unwrap();
-    let (id, status_address) = (store["id"].to_string(), store["status_address"].as_str().unwrap());
+    let id = store["id"].to_string();
+    let status_address = store["status_address"].as_str().unwrap();
     let draining = || {
         let status = json(&server, &["upgrade", "status"]);
         assert_eq!(status["cluster_version"], status["target_version"]);
@@ -110,7 +111,8 @@ fn a_drained_store_leads_nothing_until_the_drain_is_cancelled() {
 fn check_config_names_the_wrong_setting_and_starts_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (data, below_file) = (path("new/data"), path("file/data"));
+    let data = path("new/data");
+    let below_file = path("file/data");
     fs::write(path("file"), "[store]\nmemory = 1\n").unwrap();
     let store = ["store", "--check-config", "--schedulers", "127.0.0.1:1", "--data-dir"];
     let scheduler = ["scheduler", "--check-config", "--name", "one", "--data-dir"];

@@ -90,7 +90,8 @@ fn a_watch_of_the_past_prints_a_snapshot_and_its_changes_and_exits() {
 #[test]
 fn a_barrier_keeps_the_changes_until_it_is_released() {
     let server = Server::playground(&["--stores", "1"]);
-    let (lost, held) = (now(&server), now(&server));
+    let lost = now(&server);
+    let held = now(&server);
     let replay = |after: &str| server.ctl(&["watch", "--after", after, "--until", "now"]);
     server.ctl(&["watch", "--after", &held, "--until", &held, "--hold", "index"]).done();
     commit(&server, &["put", "a", "1"]);

@@ -165,8 +165,9 @@ impl Namespaces {
         run(&format!("ip addr add {subnet}.1/24 dev {name}"))?;
         run(&format!("ip link set {name} up"))?;
         for store in 0..HOSTS {
-            let (namespace, end, host) =
-                (self.namespace(store), self.host_end(store), self.host(store));
+            let namespace = self.namespace(store);
+            let end = self.host_end(store);
+            let host = self.host(store);
             run(&format!("ip netns add {namespace}"))?;
             run(&format!("ip link add {end} type veth peer name eth0 netns {namespace}"))?;
             run(&format!("ip link set {end} master {name} up"))?;
@@ -183,7 +184,8 @@ impl Namespaces {
     }
 
     fn partition(&self, store: usize, partition: Partition, on: bool) -> Result<(), String> {
-        let (namespace, end) = (self.namespace(store), self.host_end(store));
+        let namespace = self.namespace(store);
+        let end = self.host_end(store);
         let verb = if on { "add" } else { "del" };
         if matches!(partition, Partition::Both | Partition::To) {
             run(&format!("tc qdisc {verb} dev {end} root blackhole"))?;

@@ -48,7 +48,8 @@ impl ReorderBuffer {
             && let Some((commit_ts, dropped)) = self.versions.pop_last()
         {
             self.size -= dropped.iter().map(KeyVersion::size).sum::<usize>();
-            (self.until, self.is_before_oversized) = (commit_ts.prev(), self.versions.is_empty());
+            self.until = commit_ts.prev();
+            self.is_before_oversized = self.versions.is_empty();
         }
     }
 
@@ -126,7 +127,8 @@ mod tests {
     use super::*;
 
     fn version(key: &'static str, start_ts: u64, commit_ts: u64) -> KeyVersion {
-        let (start_ts, commit_ts) = (Timestamp(start_ts), Timestamp(commit_ts));
+        let start_ts = Timestamp(start_ts);
+        let commit_ts = Timestamp(commit_ts);
         KeyVersion { key: Key::from(key), start_ts, commit_ts, value: None, old_value: None }
     }
 

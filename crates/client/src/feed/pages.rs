@@ -57,7 +57,7 @@ impl ChangeScan {
     /// Adds the replaced value to each version.
     #[must_use]
     pub fn with_old_values(mut self) -> Self {
-        for request in &mut self.rest {
+        if let Some(request) = &mut self.rest {
             request.with_old_values = true;
         }
         self
@@ -67,7 +67,7 @@ impl ChangeScan {
     /// [range changes](Client::range_changes).
     #[must_use]
     pub fn without_import_check(mut self) -> Self {
-        for request in &mut self.rest {
+        if let Some(request) = &mut self.rest {
             request.seen_at = Timestamp::MAX;
         }
         self

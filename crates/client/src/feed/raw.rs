@@ -60,7 +60,8 @@ impl RawFeedReader {
                 (self.client.raw_snapshot().await?, self.range.clone())
             }
         };
-        let (ts, page) = (snapshot.timestamp(), snapshot.scan_page(&self.cf, &rest).await);
+        let ts = snapshot.timestamp();
+        let page = snapshot.scan_page(&self.cf, &rest).await;
         match page.as_deref() {
             Ok([.., last]) => {
                 let after = KeyRange::new(successor(&last.key.0), rest.end().clone());

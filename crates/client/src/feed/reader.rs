@@ -53,7 +53,8 @@ impl FeedReader {
     pub(super) async fn start(options: FeedBuilder) -> Result<Self, FeedError> {
         let client = options.client.clone();
         let now = client.timestamp().await?;
-        let (after, limit) = (options.after.unwrap_or(now), options.until.min(now));
+        let after = options.after.unwrap_or(now);
+        let limit = options.until.min(now);
         if after > limit {
             return Err(FeedError::InvalidStart { after, limit });
         }
@@ -111,7 +112,8 @@ impl FeedReader {
             }
             FeedStage::Round(round, _) if !round.is_finished() => round.step(&client.core).await?,
             FeedStage::Round(round, began) => {
-                let (until, oversized) = (round.buffer.until(), round.buffer.oversized());
+                let until = round.buffer.until();
+                let oversized = round.buffer.oversized();
                 let pause = if until < *began {
                     Duration::ZERO
                 } else {

@@ -42,7 +42,8 @@ impl FeedRound {
         {
             let (first, rest) = split_first_region(core, request).await?;
             self.started.push(first);
-            (self.rest, self.regions) = (rest, self.regions.saturating_add(1));
+            self.rest = rest;
+            self.regions = self.regions.saturating_add(1);
         }
         let until = self.buffer.until();
         for request in &mut self.started {

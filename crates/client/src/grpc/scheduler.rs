@@ -360,7 +360,8 @@ impl SchedulerPort for GrpcScheduler {
         cursor: Bytes,
     ) -> SchedulerFuture<Option<MetadataPage>> {
         self.call_in_bulk(move |leader| async move {
-            let (header, is_etcd) = (header(leader.cluster), part == MetadataPart::EtcdKeys);
+            let header = header(leader.cluster);
+            let is_etcd = part == MetadataPart::EtcdKeys;
             let request = kivapb::ExportMetadataRequest { header, is_etcd, cursor };
             let answer = match leader.cluster_client().export_metadata(request).await {
                 Err(status) if status.code() == Code::Unimplemented => return Ok(None),
@@ -425,7 +426,8 @@ impl SchedulerPort for GrpcScheduler {
         self.call(|mut leader| async move {
             fetch_members(&mut leader).await?;
             let kind = if value.is_some() { pdpb::EventType::Put } else { pdpb::EventType::Delete };
-            let (kind, payload) = (kind as i32, value.unwrap_or_default());
+            let kind = kind as i32;
+            let payload = value.unwrap_or_default();
             let changes =
                 vec![pdpb::GlobalConfigItem { name, kind, payload, ..Default::default() }];
             let request = pdpb::StoreGlobalConfigRequest { changes, config_path: path };

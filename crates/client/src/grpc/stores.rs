@@ -266,11 +266,13 @@ impl StorePort for GrpcStores {
         readable_at_ms: u64,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Option<ReplicaDigest>, CallError>> {
-        let (dialer, store) = (self.dialer.clone(), store.clone());
+        let dialer = self.dialer.clone();
+        let store = store.clone();
         let called = async move {
             let (channel, _) = channel(&dialer, &store.address)
                 .map_err(|error| CallError::Unsent(error.to_string()))?;
-            let (store_id, region_id) = (store.id.get(), region.get());
+            let store_id = store.id.get();
+            let region_id = region.get();
             let request = DigestRequest { store_id, region_id, readable_at_ms };
             let answer = ReplicasClient::new(channel).digest(request).await;
             let answer = answer.map_err(|status| call_error(&status, "Digest"))?.into_inner();

@@ -110,7 +110,8 @@ impl Flusher {
         };
         let mut mutations: Vec<PendingWrite> = changes.iter().map(mutation).collect();
         let (Some(first), Some(last)) = (mutations.first(), mutations.last()) else { return };
-        let (first, last) = (first.key.clone(), last.key.clone());
+        let first = first.key.clone();
+        let last = last.key.clone();
         let (done, pending_flush) = oneshot::channel();
         let state = match self.state.take() {
             Some(state) => FlushState {

@@ -51,7 +51,8 @@ async fn commands_pass_through_a_former_port() {
         Ports::over(Dialer::Tcp, vec![servers.addresses()[0].to_string()], &options).unwrap();
     let recorder = Arc::new(Recorder { inner: ports.stores.clone(), names: Mutex::default() });
     let client = Client::over(Ports { stores: recorder.clone(), ..ports }, options).await.unwrap();
-    let (hour, range) = (Duration::from_secs(3_600), KeyRange::new("a", "c").unwrap());
+    let hour = Duration::from_secs(3_600);
+    let range = KeyRange::new("a", "c").unwrap();
 
     let raw = client.raw();
     raw.put("a", "1").await.unwrap();

@@ -28,7 +28,8 @@ fn a_barrier_lasts_for_hours_of_work_and_through_an_outage() {
 #[test]
 fn work_ends_when_the_safe_point_has_passed_its_barrier() {
     let world = World::txn(&[]);
-    let (as_of, safe_point) = (Timestamp(5), Timestamp(6));
+    let as_of = Timestamp(5);
+    let safe_point = Timestamp(6);
     let work = async {
         world.state().safe_point = safe_point;
         pending::<()>().await;

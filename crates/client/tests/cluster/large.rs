@@ -128,7 +128,8 @@ fn reads_see_buffered_and_flushed_writes() {
         world.run(async {
             let mut before = client.begin().await.unwrap();
             for _ in 0..30 {
-                let (key, value) = (random.key(), random.value());
+                let key = random.key();
+                let value = random.value();
                 before.put(key.clone(), value.clone());
                 model.insert(key, value);
             }
@@ -427,7 +428,8 @@ fn a_crashed_client_has_committed_all_or_nothing() {
 /// A cancelled commit is rolled back, unless it has already succeeded.
 #[test]
 fn a_cancelled_commit_is_all_or_nothing() {
-    let (mut whole, mut none) = (0, 0);
+    let mut whole = 0;
+    let mut none = 0;
     for polls in 0..60 {
         let world = World::txn(&["g", "o", "u"]);
         let client = world.client();

@@ -251,7 +251,8 @@ fn transactions_lock_the_same_keys_one_after_another() {
         }
         txn.commit().await.unwrap();
     };
-    let (one, other) = (["a", "b", "z"], ["z", "b", "a"]);
+    let one = ["a", "b", "z"];
+    let other = ["z", "b", "a"];
     world.run(join(join(increment(one), increment(other)), join(increment(other), increment(one))));
     let found = world.run(async { client.begin().await.unwrap().get("z").await });
     assert_eq!(found, Ok(Some(vec![4].into())));

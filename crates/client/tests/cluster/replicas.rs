@@ -45,7 +45,8 @@ fn reads_are_spread_over_all_replicas() {
 /// After any error the leader is asked at once, and its route stays cached.
 #[test]
 fn a_read_falls_back_to_the_leader_when_a_replica_fails() {
-    let (region, store) = (RegionId::new(1).unwrap(), StoreId::new(9).unwrap());
+    let region = RegionId::new(1).unwrap();
+    let store = StoreId::new(9).unwrap();
     let peer = PeerId::new(102).unwrap();
     for (read_from, mode) in READ_MODES {
         let refusals = [
@@ -77,7 +78,8 @@ fn a_read_falls_back_to_the_leader_when_a_replica_fails() {
 #[test]
 fn a_stale_read_on_a_new_leader_is_retried() {
     let (world, snapshot) = world(ReadFrom::StaleReplica);
-    let (region, peer) = (RegionId::new(1).unwrap(), PeerId::new(101).unwrap());
+    let region = RegionId::new(1).unwrap();
+    let peer = PeerId::new(101).unwrap();
     for _ in 0..9 {
         let error = RegionError::DataIsNotReady { region, peer, safe_ts: Timestamp::ZERO };
         world.fault("KvGet", CallFault::Refuse(error));

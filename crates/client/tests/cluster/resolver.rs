@@ -68,7 +68,8 @@ fn a_reader_bypasses_a_lock_that_will_commit_later() {
 #[test]
 fn a_pushed_transaction_takes_a_later_timestamp() {
     let world = World::txn(&[]);
-    let (client, reader) = (world.client(), world.client());
+    let client = world.client();
+    let reader = world.client();
     let (commit_ts, read_ts) = world.run(async {
         let mut txn = client.begin().await.unwrap();
         txn.put("a", "1");

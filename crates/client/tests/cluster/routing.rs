@@ -217,7 +217,8 @@ fn a_hint_to_an_unreachable_store_is_ignored_for_a_while() {
     let asked: Vec<_> = trace.iter().filter(|line| line.starts_with("s1 ")).collect();
     assert_eq!(asked, ["s1 RawGet r1 a: lost", "s1 RawGet r1 a"], "{trace:?}");
     let elapsed = world.elapsed();
-    let (least, most) = (Duration::from_secs(1), Duration::from_millis(1_300));
+    let least = Duration::from_secs(1);
+    let most = Duration::from_millis(1_300);
     assert!(elapsed >= least && elapsed < most, "{elapsed:?}");
 }
 

@@ -110,7 +110,8 @@ fn a_store_is_asked_to_validate_all_reads_or_none() {
 #[test]
 fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
     let world = World::txn(&[]);
-    let (client, attempts) = (world.client(), std::cell::Cell::new(0));
+    let client = world.client();
+    let attempts = std::cell::Cell::new(0);
     let seen = world.run(client.run(Serializable, async |txn| {
         attempts.update(|it| it + 1);
         let seen = txn.get("a").await?;

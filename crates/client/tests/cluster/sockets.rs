@@ -233,8 +233,8 @@ async fn keys_are_sent_unary_and_batched() {
             assert_eq!(value, Ok(Some(format!("v{i}").into())));
         }
         assert_eq!(raw.get("absent").await, Ok(None));
-        let (messages, commands) =
-            (store.messages.load(Ordering::Relaxed), store.commands.load(Ordering::Relaxed));
+        let messages = store.messages.load(Ordering::Relaxed);
+        let commands = store.commands.load(Ordering::Relaxed);
         match wire {
             Wire::Unary => assert_eq!(commands, 0),
             Wire::Batch => {

@@ -339,7 +339,8 @@ impl MemberBootstrap {
         &self,
         others: BTreeMap<String, String>,
     ) -> Result<Option<Vec<String>>, MemberError> {
-        let (revision, mut last_missing) = (self.config.initial_revision, None);
+        let revision = self.config.initial_revision;
+        let mut last_missing = None;
         loop {
             let mut answers = Vec::from_iter(others.keys().map(|name| (name.as_str(), None)));
             let mut missing = Vec::new();

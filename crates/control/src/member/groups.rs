@@ -212,13 +212,15 @@ impl MemberGroups {
 
     /// Waits until both replicas are open, and returns their logs.
     pub(super) async fn logs(&self) -> [Log; 2] {
-        while self.has_etcd {
+        if !self.has_etcd {
+            return pending().await;
+        }
+        loop {
             if let Some(etcd) = self.etcd.get() {
                 return [self.scheduler.log().clone(), etcd.router().log().clone()];
             }
             self.clock.sleep(TICK).await;
         }
-        pending().await
     }
 
     fn id(&self) -> StoreId {

@@ -22,7 +22,8 @@ pub(super) fn analyze(
         FrequentValues::new(if request.version < 2 { 0 } else { request.top_n_size });
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         for (key, _) in &pairs {
-            let (datums, mut end) = (datums(key).ok_or(Error::Malformed("key of a table"))?, 0);
+            let datums = datums(key).ok_or(Error::Malformed("key of a table"))?;
+            let mut end = 0;
             // The count-min sketch has every prefix of the columns.
             for _ in 0..request.num_columns {
                 end = datums.len() - datum::skip(&datums[end..], 1)?.len();
@@ -37,7 +38,8 @@ pub(super) fn analyze(
     for it in &top_n {
         frequencies.remove(&it.data, it.count);
     }
-    let (count, fm_sketch) = (scanner.scanned as i64, Some(distinct.into_message()));
+    let count = scanner.scanned as i64;
+    let fm_sketch = Some(distinct.into_message());
     Ok(AnalyzeIndexResp {
         hist: Some(histogram.into_message()),
         cms: Some(CmSketch { top_n, ..frequencies.into_message() }),
@@ -69,16 +71,18 @@ impl HistogramBuilder {
 
     pub(super) fn add(&mut self, value: &[u8]) {
         if let Some(last) = self.histogram.buckets.last_mut().filter(|it| it.upper_bound == value) {
-            (last.count, last.repeats) = (last.count + 1, last.repeats + 1);
+            last.count += 1;
+            last.repeats += 1;
             return;
         }
         self.histogram.ndv += 1;
         if self.histogram.buckets.len() >= self.buckets_max && self.is_last_full() {
             self.merge_neighbours();
         }
-        let (is_full, buckets) = (self.is_last_full(), &mut self.histogram.buckets);
-        let (count, bound) =
-            (buckets.last().map_or(0, |it| it.count) + 1, Bytes::copy_from_slice(value));
+        let is_full = self.is_last_full();
+        let buckets = &mut self.histogram.buckets;
+        let count = buckets.last().map_or(0, |it| it.count) + 1;
+        let bound = Bytes::copy_from_slice(value);
         let new = Bucket {
             count,
             lower_bound: bound.clone(),

@@ -23,7 +23,8 @@ pub(crate) fn encode_gb18030(character: char) -> u32 {
         return character.into();
     }
     exception(character).unwrap_or_else(|| {
-        let (mut utf8, mut code) = ([0; 4], [0; 4]);
+        let mut utf8 = [0; 4];
+        let mut code = [0; 4];
         let text = character.encode_utf8(&mut utf8);
         let (_, _, size) =
             GB18030.new_encoder().encode_from_utf8_without_replacement(text, &mut code, true);
@@ -78,7 +79,8 @@ fn may_be_in_gbk(character: char) -> bool {
 }
 
 fn decode(bytes: &[u8]) -> Option<char> {
-    let (mut decoder, mut units) = (GB18030.new_decoder_without_bom_handling(), [0; 4]);
+    let mut decoder = GB18030.new_decoder_without_bom_handling();
+    let mut units = [0; 4];
     let (result, _, count) = decoder.decode_to_utf16_without_replacement(bytes, &mut units, true);
     // Browsers take this byte for a euro sign.
     if result != DecoderResult::InputEmpty || bytes[0] == 0x80 {

@@ -28,7 +28,8 @@ pub(crate) fn encode(
             out[bitmap + at / 8] |= u8::from(!column.is_null(row)) << (at % 8);
         }
     }
-    let (size, offsets) = (fixed_size(of), out.len());
+    let size = fixed_size(of);
+    let offsets = out.len();
     if size.is_none() {
         out.resize(offsets + 8 * (rows.len() + 1), 0);
     }

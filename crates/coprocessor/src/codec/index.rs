@@ -53,7 +53,8 @@ pub(super) fn row_key(
     key: &Bytes,
     value: &Bytes,
 ) -> Result<Option<Bytes>> {
-    let (entry, in_key) = (IndexEntry::parse(key, value)?, datums_of_key(key, indexed)?);
+    let entry = IndexEntry::parse(key, value)?;
+    let in_key = datums_of_key(key, indexed)?;
     if !entry.partition.is_empty() {
         return Ok(None);
     }
@@ -102,7 +103,8 @@ impl<'a> IndexEntry<'a> {
             old => (false, old, old.len()),
         };
         let (mut options, tail) = split(rest, rest.len().checked_sub(tail_size).ok_or(MALFORMED)?)?;
-        let (mut common_handle, mut partition) = (&[][..], &[][..]);
+        let mut common_handle = &[][..];
+        let mut partition = &[][..];
         if let [COMMON_HANDLE, high, low, rest @ ..] = options {
             (common_handle, options) = split(rest, u16::from_be_bytes([*high, *low]).into())?;
         }

@@ -67,7 +67,9 @@ fn implicit(base: u32, point: u32) -> CharacterKey {
 
 /// Returns the weights of the two or three jamo of a syllable (Unicode §3.12).
 fn hangul(syllable: u32) -> CharacterKey {
-    let (leading, vowel, trailing) = (syllable / 588, syllable % 588 / 28, syllable % 28);
+    let leading = syllable / 588;
+    let vowel = syllable % 588 / 28;
+    let trailing = syllable % 28;
     let jamo = [0x1100 + leading, 0x1161 + vowel, 0x11A7 + trailing];
     let jamo = &jamo[..if trailing == 0 { 2 } else { 3 }];
     concatenate(jamo.iter().filter_map(|it| VERSION_9.get(*it)))

@@ -48,7 +48,8 @@ impl Words {
         let fraction = usize::from(decimal.scale).div_ceil(WORD_DIGITS);
         let padding = power_of_ten(fraction * WORD_DIGITS - usize::from(decimal.scale));
         let mut rest = (&decimal.unscaled * padding).unsigned_abs();
-        let (mut words, mut count) = ([0; 2 * WORDS_MAX + 1], 0);
+        let mut words = [0; 2 * WORDS_MAX + 1];
+        let mut count = 0;
         while count < words.len() && !rest.is_zero() {
             words[count] = rest.div_rem_assign(WORD);
             count += 1;
@@ -112,7 +113,8 @@ impl Decimal {
     /// Appends the stored form, with leading zeros up to a precision, if that is one of a column.
     pub(crate) fn encode(&self, precision: usize, out: &mut Vec<u8>) {
         let cut = self.clone().cut(SCALE_MAX);
-        let (words, scale) = (Words::of(&cut), usize::from(cut.scale));
+        let words = Words::of(&cut);
+        let scale = usize::from(cut.scale);
         let (mut whole, mut words) =
             if scale == 0 { words.with_whole_digit() } else { (words.whole_digits(), words) };
         if (whole + scale..=PRECISION_MAX).contains(&precision) {
@@ -147,7 +149,8 @@ impl Decimal {
 
     /// Appends bytes that compare like the value, whatever its scale.
     pub(crate) fn append_sort_key(&self, key: &mut Vec<u8>) {
-        let (words, start) = (Words::of(self), key.len());
+        let words = Words::of(self);
+        let start = key.len();
         let zeros = words.words[..words.fraction].iter().take_while(|word| **word == 0).count();
         key.extend([0x80, (words.count - words.fraction) as u8]);
         // The highest bit, which no word uses, puts each word after the end of a shorter key.
@@ -201,7 +204,8 @@ mod tests {
             one in "-?[019]{1,35}\\.[019]{0,30}",
             other in "-?[019]{1,3}\\.[019]{0,3}",
         ) {
-            let [one, other] = [decimal(&one), decimal(&other)];
+            let one = decimal(&one);
+            let other = decimal(&other);
             let mut stored = Vec::new();
             one.encode(0, &mut stored);
             let (decoded, size) = Decimal::decode(&stored).unwrap();

@@ -64,8 +64,8 @@ impl Aggregation {
         if message.agg_func.len() > COLUMNS_MAX {
             return Err(Error::Malformed("plan: too many aggregates"));
         }
-        let (group_by, mut aggregates) =
-            (RowKeys::ascending(&message.group_by, types)?, Vec::new());
+        let group_by = RowKeys::ascending(&message.group_by, types)?;
+        let mut aggregates = Vec::new();
         for function in &message.agg_func {
             // The partial result of `AVG` is a count and a sum.
             let kinds = if function.tp == ExprType::Avg as i32 {
@@ -90,7 +90,8 @@ impl Aggregation {
 
     pub(super) fn add(&mut self, batch: &Batch, context: &mut Context) -> Result<()> {
         let columns = evaluate_all(&self.group_by.expressions, batch, context)?;
-        let (mut key, mut groups) = (Vec::new(), Vec::with_capacity(batch.rows()));
+        let mut key = Vec::new();
+        let mut groups = Vec::with_capacity(batch.rows());
         // Without `GROUP BY` the first row finds the group of all.
         for row in 0..if columns.is_empty() { 1 } else { batch.rows() } {
             key.clear();
@@ -173,7 +174,8 @@ impl Aggregate {
     /// Adds rows to their groups, and returns the growth of the memory.
     fn add(&mut self, batch: &Batch, groups: &[usize], context: &mut Context) -> Result<usize> {
         let columns = evaluate_all(&self.arguments, batch, context)?;
-        let (mut values, mut growth) = (std::mem::take(&mut self.values), 0);
+        let mut values = std::mem::take(&mut self.values);
+        let mut growth = 0;
         for (row, group) in groups.iter().copied().enumerate() {
             if group == values.len() {
                 values.push(match self.function {

@@ -68,7 +68,9 @@ impl IndexLookup {
             }
         }
         keys.sort_unstable();
-        let (mut rows, mut size, mut is_left) = (Vec::new(), 0, vec![true; batch.rows()]);
+        let mut rows = Vec::new();
+        let mut size = 0;
+        let mut is_left = vec![true; batch.rows()];
         for (key, position) in keys {
             if size < BATCH_SIZE
                 && let Some(row) = snapshot.get_if_local(&key)?

@@ -68,7 +68,8 @@ impl Partitions {
     /// Returns the number of the partition of each row. They ascend from batch to batch.
     pub(super) fn number(&mut self, batch: &Batch, context: &mut Context) -> Result<Vec<u64>> {
         let columns = evaluate_all(&self.keys.expressions, batch, context)?;
-        let ((current, number), mut key) = (&mut self.current, Vec::new());
+        let (current, number) = &mut self.current;
+        let mut key = Vec::new();
         let numbers = (0..batch.rows()).map(|row| {
             key.clear();
             self.keys.append(&columns, row, &mut key);

@@ -38,7 +38,8 @@ impl KeyedLimit {
         let kept = rows.zip(self.ties.number(batch, context)?).map(|(partition, tie)| {
             let before = if partition == self.current.0 { self.current.1 } else { 0 };
             let passes = before < self.limit || self.ties.has_keys() && self.open_tie == Some(tie);
-            (self.current, self.open_tie) = ((partition, before + 1), passes.then_some(tie));
+            self.current = (partition, before + 1);
+            self.open_tie = passes.then_some(tie);
             passes
         });
         batch.retain(&Vec::from_iter(kept));

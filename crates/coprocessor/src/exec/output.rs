@@ -44,7 +44,8 @@ impl Output {
             }
         };
         for first in (0..batch.rows()).step_by(BATCH_ROWS_MAX) {
-            let (rows, mut data) = (first..batch.rows().min(first + BATCH_ROWS_MAX), Vec::new());
+            let rows = first..batch.rows().min(first + BATCH_ROWS_MAX);
+            let mut data = Vec::new();
             if self.is_columnar {
                 for (column, of) in &columns {
                     chunk::encode(column, of, rows.clone(), zone, &mut data)?;

@@ -43,7 +43,9 @@ impl TopN {
         let partitions = self.partitions.number(&batch, context)?;
         let columns = evaluate_all(&self.order_by.expressions, &batch, context)?;
         let worst = self.rows.keys().next_back().filter(|_| self.current.1 == self.limit);
-        let (mut key, mut keys, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut keys = Vec::new();
+        let mut kept = Vec::new();
         for (row, partition) in partitions.into_iter().enumerate() {
             key.clear();
             self.order_by.append(&columns, row, &mut key);

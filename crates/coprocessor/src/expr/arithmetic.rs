@@ -47,7 +47,8 @@ pub(super) fn int(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
         _ => is_left_unsigned || is_right_unsigned,
     };
     Ok(binary(move |left: &i64, right, context| {
-        let (left, right) = (widen(*left, is_left_unsigned), widen(*right, is_right_unsigned));
+        let left = widen(*left, is_left_unsigned);
+        let right = widen(*right, is_right_unsigned);
         let result = match operator {
             _ if operator.divides() && right == 0 => return context.divided_by_zero(),
             Operator::Plus => left + right,

@@ -31,7 +31,8 @@ pub(super) fn kernel(from: &FieldType, to: &FieldType, in_union: bool) -> Result
         return super::json::cast::kernel(from, to);
     }
     let target = Target { to: to.clone(), stops_at_zero: in_union && to.is_unsigned };
-    let (from, is_unsigned) = (from.clone(), from.is_unsigned);
+    let from = from.clone();
+    let is_unsigned = from.is_unsigned;
     // As in TiDB, a negative integer wraps if it becomes any unsigned number.
     let wraps = is_unsigned || to.is_unsigned && !in_union;
     Ok(match (EvalType::of(&from), EvalType::of(to)) {

@@ -61,7 +61,9 @@ pub(super) fn null_safe_equal(call: &mut Call<'_>, of: EvalType) -> Result<Kerne
 /// `IN`: true on a match; otherwise `NULL` if any value is. Constants are put in a set once.
 pub(super) fn is_in(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
     call.expect_all(of)?;
-    let (mut constants, mut has_null, mut encoders) = (BTreeSet::new(), false, Vec::new());
+    let mut constants = BTreeSet::new();
+    let mut has_null = false;
+    let mut encoders = Vec::new();
     for argument in std::mem::take(&mut call.arguments) {
         let collation_id = call.result.collation_id;
         let encoder =
@@ -80,7 +82,8 @@ pub(super) fn is_in(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
         }
     }
     Ok(Box::new(move |columns, rows, _| {
-        let (mut wanted, mut key) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut key = Vec::new();
         collect(rows, |row| {
             if columns[0].is_null(row) {
                 return Ok(None);

@@ -232,7 +232,8 @@ fn member_of(call: &mut Call<'_>) -> Result<Kernel> {
 fn is_in(call: &mut Call<'_>) -> Result<Kernel> {
     call.require(!call.arguments.is_empty())?;
     function(call, documents, |row, _| {
-        let (wanted, mut otherwise) = (or_null!(row.json(0)?), Some(0));
+        let wanted = or_null!(row.json(0)?);
+        let mut otherwise = Some(0);
         for position in 1..row.count() {
             match row.json(position)? {
                 Some(value) if order::are_equal(wanted, value)? => return Ok(Some(1_i64)),

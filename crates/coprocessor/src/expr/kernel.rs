@@ -82,7 +82,8 @@ pub(super) fn binary<A: Element, R: Element>(
     function: impl Fn(&A, &A, &mut Context) -> Result<Option<R>> + 'static,
 ) -> Kernel {
     Box::new(move |columns, rows, context| {
-        let (left, right) = (A::values(&columns[0])?, A::values(&columns[1])?);
+        let left = A::values(&columns[0])?;
+        let right = A::values(&columns[1])?;
         collect(rows, |row| match (left.get(row), right.get(row)) {
             (Some(left), Some(right)) => function(left, right, context),
             _ => Ok(None),

@@ -34,9 +34,12 @@ pub(super) fn compile(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([EvalType::String, EvalType::String, EvalType::Int])?;
     let collation = call.result.collation()?;
     Ok(Box::new(move |columns, rows, _| {
-        let (texts, patterns) = (Bytes::values(&columns[0])?, Bytes::values(&columns[1])?);
+        let texts = Bytes::values(&columns[0])?;
+        let patterns = Bytes::values(&columns[1])?;
         let escapes = i64::values(&columns[2])?;
-        let (mut characters, mut parsed, mut source) = (Vec::new(), Pattern::Tokens(vec![]), None);
+        let mut characters = Vec::new();
+        let mut parsed = Pattern::Tokens(vec![]);
+        let mut source = None;
         collect(rows, |row| {
             let (Some(text), Some(pattern)) =
                 (texts.get(row), patterns.get(row).zip(escapes.get(row)))
@@ -112,7 +115,8 @@ fn has_parts(text: &[u8], parts: &[Finder<'_>]) -> bool {
 }
 
 fn parse(pattern: &[char], escape: char) -> Vec<Token> {
-    let (mut characters, mut tokens) = (pattern.iter().copied(), Vec::new());
+    let mut characters = pattern.iter().copied();
+    let mut tokens = Vec::new();
     while let Some(character) = characters.next() {
         tokens.push(match character {
             _ if character == escape => Token::Literal(characters.next().unwrap_or(escape)),
@@ -126,7 +130,9 @@ fn parse(pattern: &[char], escape: char) -> Vec<Token> {
 
 /// Matches from the left. After a mismatch only the last `%` has to take one more character.
 fn matches(text: &[char], tokens: &[Token], collation: Collation) -> bool {
-    let (mut at, mut next, mut retry) = (0, 0, None);
+    let mut at = 0;
+    let mut next = 0;
+    let mut retry = None;
     while at < text.len() {
         (at, next) = match (tokens.get(next), retry) {
             (Some(Token::Any), _) => *retry.insert((at, next + 1)),

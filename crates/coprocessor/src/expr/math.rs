@@ -198,7 +198,8 @@ fn first_random(call: &mut Call<'_>) -> Result<Kernel> {
 fn convert_base(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([EvalType::String, Int, Int])?;
     Ok(strict(|row, _| {
-        let (from, to) = (row.int_or(1, 0)?, row.int_or(2, 0)?);
+        let from = row.int_or(1, 0)?;
+        let to = row.int_or(2, 0)?;
         let [from_radix @ 2..=36, to_radix @ 2..=36] = [from, to].map(i64::unsigned_abs) else {
             return Ok(None);
         };

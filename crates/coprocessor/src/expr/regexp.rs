@@ -96,7 +96,8 @@ fn is_match(patterns: Patterns) -> Kernel {
 /// Takes text, pattern, start position, occurrence and flags.
 fn substring(patterns: Patterns) -> Kernel {
     strict(move |row, context| {
-        let (bytes, skipped) = (row.text(0)?, matches_before(row.int_or(3, 1)?));
+        let bytes = row.text(0)?;
+        let skipped = matches_before(row.int_or(3, 1)?);
         let text = haystack(bytes);
         let start = start_of(&text, row.int_or(2, 1)?)?;
         let found = patterns.get(row, context)?.find_iter(&text[start..]).nth(skipped);
@@ -107,7 +108,8 @@ fn substring(patterns: Patterns) -> Kernel {
 /// Takes text, pattern, start position, occurrence, 1 for the end of the match, and flags.
 fn position(patterns: Patterns) -> Kernel {
     strict(move |row, context| {
-        let (text, skipped) = (haystack(row.text(0)?), matches_before(row.int_or(3, 1)?));
+        let text = haystack(row.text(0)?);
+        let skipped = matches_before(row.int_or(3, 1)?);
         let start = start_of(&text, row.int_or(2, 1)?)?;
         let side @ (0 | 1) = row.int_or(4, 0)? else {
             return Err(error("Incorrect arguments to regexp_instr: return_option must be 1 or 0"));
@@ -124,9 +126,11 @@ fn replace(patterns: Patterns) -> Kernel {
         if row.has_null() {
             return Ok(None);
         }
-        let (text, occurrence) = (haystack(row.text(0)?), row.int_or(4, 0)?);
+        let text = haystack(row.text(0)?);
+        let occurrence = row.int_or(4, 0)?;
         let start = start_of(&text, row.int_or(3, 1)?)?;
-        let ((before, bytes), regex) = (row.text(0)?.split_at(start), patterns.get(row, context)?);
+        let (before, bytes) = row.text(0)?.split_at(start);
+        let regex = patterns.get(row, context)?;
         let matches = regex.captures_iter(&text[start..]).skip(matches_before(occurrence));
         let mut copied = 0;
         out.write(before)?;

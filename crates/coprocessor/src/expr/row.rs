@@ -114,7 +114,8 @@ pub(super) fn build_nullable(
     write: impl Fn(Row<'_>, &mut StringWriter, &mut Context) -> Result<Option<()>> + 'static,
 ) -> Kernel {
     Box::new(move |columns, rows, context| {
-        let (mut writer, mut ranges) = (StringWriter::default(), Vec::with_capacity(rows));
+        let mut writer = StringWriter::default();
+        let mut ranges = Vec::with_capacity(rows);
         for row in 0..rows {
             let start = writer.0.len();
             let written = write(Row { columns, row }, &mut writer, context)?;

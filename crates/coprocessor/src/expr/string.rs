@@ -115,7 +115,9 @@ fn substring(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
 /// Cuts a range out of a text. It depends on the number of units and on the other arguments.
 fn slice(unit: Unit, range: fn(i64, i64, Option<i64>) -> Range<i64>) -> Kernel {
     build(move |row, out| {
-        let (text, first, second) = (row.text(0)?, row.int_or(1, 0)?, row.get(2)?.copied());
+        let text = row.text(0)?;
+        let first = row.int_or(1, 0)?;
+        let second = row.get(2)?.copied();
         let range = |count: usize| {
             let Range { start, end } = range(count as i64, first, second);
             start as usize..end as usize
@@ -164,7 +166,9 @@ fn hex(call: &mut Call<'_>) -> Result<Kernel> {
 fn replace(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([String; 3])?;
     Ok(build(|row, out| {
-        let (mut rest, old, new) = (&row.text(0)?[..], row.text(1)?, row.text(2)?);
+        let mut rest = &row.text(0)?[..];
+        let old = row.text(1)?;
+        let new = row.text(2)?;
         while let Some(position) = memmem::find(rest, old).filter(|_| !old.is_empty()) {
             out.write(&rest[..position])?;
             out.write(new)?;
@@ -255,7 +259,8 @@ fn cannot_convert(bytes: &[u8], to: Charset) -> Error {
         0x7F => "".to_owned(),
         _ => format!("\\x{byte:02X}"),
     });
-    let (shown, to) = (std::string::String::from_iter(shown), to.name());
+    let shown = std::string::String::from_iter(shown);
+    let to = to.name();
     let more = if bytes.len() > SHOWN_MAX { "..." } else { "" };
     let message = format!("Cannot convert string '{shown}{more}' from binary to {to}");
     Error::sql(code::CANNOT_CONVERT_STRING, message)
@@ -374,7 +379,8 @@ mod tests {
 
     #[test]
     fn a_result_is_refused_before_it_exceeds_the_memory() {
-        let (text, refusal) = ("a".repeat(4096), "the result of a function");
+        let text = "a".repeat(4096);
+        let refusal = "the result of a function";
         let result =
             evaluate(Replace, &format!("'{text}', 'a', '{}'", text.repeat(17)), ("utf8mb4", -46));
         assert!(result.starts_with(refusal), "{}", &result[..30]);

@@ -52,7 +52,8 @@ fn evaluate_as(
     rules: (&str, i32),
     format: fn(Value) -> String,
 ) -> String {
-    let (charset, collation_id) = (Charset::from_name(rules.0.as_bytes()), rules.1);
+    let charset = Charset::from_name(rules.0.as_bytes());
+    let collation_id = rules.1;
     let of = |sql| FieldType { charset, collation_id, ..FieldType::new(sql) };
     let arguments = arguments.split(", ").filter(|it| !it.is_empty()).map(parse);
     let arguments = arguments.map(|(sql, value)| Expr::constant(of(sql), value).unwrap()).collect();

@@ -28,9 +28,12 @@ pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<O
 fn generate(context: &mut Context) -> Bytes {
     const MULTICAST: u64 = 1 << 40;
     let time = context.now_micros.wrapping_mul(10).wrapping_add(UNIX_EPOCH);
-    let (low, middle, high) = (time as u32, (time >> 32) as u16, time >> 48 & 0xFFF);
+    let low = time as u32;
+    let middle = (time >> 32) as u16;
+    let high = time >> 48 & 0xFFF;
     let random = context.random();
-    let (sequence, node) = (0x8000 | random >> 50, random & 0xFFFF_FFFF_FFFF | MULTICAST);
+    let sequence = 0x8000 | random >> 50;
+    let node = random & 0xFFFF_FFFF_FFFF | MULTICAST;
     format!("{low:08x}-{middle:04x}-1{high:03x}-{sequence:04x}-{node:012x}").into()
 }
 

@@ -74,7 +74,8 @@ pub(crate) fn compare(left: Json<'_>, right: Json<'_>) -> Result<Ordering> {
         }
         (Json::Object(left), Json::Object(right)) => {
             let mut orders = left.members().zip(right.members()).map(|(left, right)| {
-                let ((left_key, left), (right_key, right)) = (left?, right?);
+                let (left_key, left) = left?;
+                let (right_key, right) = right?;
                 Ok(left_key.cmp(right_key).then(compare(left, right)?))
             });
             orders.find(is_unequal).transpose()?.unwrap_or(Ordering::Equal)

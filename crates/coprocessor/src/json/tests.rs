@@ -152,7 +152,8 @@ fn a_merge_keeps_both_values_and_a_patch_the_last() {
             r#"{"a": {"b": 2}}"#,
         ),
     ] {
-        let (left, right) = (document(left), document(right));
+        let left = document(left);
+        let right = document(right);
         assert_eq!(shown(edit::merge(&[view(&left), view(&right)])), merged);
         assert_eq!(shown(edit::patch(view(&left), view(&right))), patched);
     }
@@ -169,8 +170,10 @@ fn containment_looks_into_arrays_and_membership_does_not() {
         (r#"{"a": [1, 2], "b": 3}"#, r#"{"a": 2}"#, [true, false]),
         (r#"{"a": 1}"#, r#"{"a": 1, "b": 1}"#, [false, false]),
     ] {
-        let (whole, part) = (document(whole), document(part));
-        let (whole, part) = (view(&whole), view(&part));
+        let whole = document(whole);
+        let part = document(part);
+        let whole = view(&whole);
+        let part = view(&part);
         let found = [order::contains(whole, part), order::is_member(part, whole)];
         assert_eq!(found.map(Result::unwrap), expected, "{whole:?} {part:?}");
     }

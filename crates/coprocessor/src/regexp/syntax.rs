@@ -39,7 +39,8 @@ struct Translator<'a> {
 
 pub(super) fn translate(pattern: &str) -> Result<'_, String> {
     let mut this = Translator { rest: pattern, out: String::new() };
-    let (mut open_groups, mut previous) = (0_usize, Previous::Nothing);
+    let mut open_groups = 0_usize;
+    let mut previous = Previous::Nothing;
     loop {
         let start = this.rest;
         if this.repetition(previous)? {
@@ -292,7 +293,8 @@ impl<'a> Translator<'a> {
     /// Reads two digits, or any number of them in braces.
     fn hexadecimal(&mut self) -> Option<char> {
         if !self.skip("{") {
-            let (high, low) = (self.next()?, self.next()?);
+            let high = self.next()?;
+            let low = self.next()?;
             return char::from_u32(high.to_digit(16)? << 4 | low.to_digit(16)?);
         }
         let mut point = self.next()?.to_digit(16)?;

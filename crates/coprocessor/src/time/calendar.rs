@@ -24,7 +24,8 @@ pub(crate) fn full_year(year: u64) -> u64 {
 /// Returns the days since 0000-01-01. Surplus days belong to the next month.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     let months = year * 12 + month - 3;
-    let (year, month) = (months.div_euclid(12), months.rem_euclid(12));
+    let year = months.div_euclid(12);
+    let month = months.rem_euclid(12);
     let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
     FIRST_MARCH + 365 * year + leap_days + (153 * month + 2) / 5 + day - 1
 }
@@ -41,7 +42,8 @@ fn date_after(count: i64) -> Time {
     let year = (estimate - 2..=estimate).rfind(|year| days(*year, 3, 1) <= count).unwrap_or(0);
     let since_march = count - days(year, 3, 1);
     let months = year * 12 + 2 + (5 * since_march + 2) / 153;
-    let (year, month) = (months / 12, months % 12 + 1);
+    let year = months / 12;
+    let month = months % 12 + 1;
     Time::new([year, month, count - days(year, month, 0), 0, 0, 0].map(i64::cast_unsigned))
 }
 
@@ -78,13 +80,15 @@ impl Time {
 
     /// Returns the week in a mode of `WEEK`, after the year to which it belongs.
     pub(crate) fn week(self, mode: i64) -> (i64, i64) {
-        let (is_from_monday, is_never_zero) = (mode & 1 != 0, mode & 2 != 0);
+        let is_from_monday = mode & 1 != 0;
+        let is_never_zero = mode & 2 != 0;
         let first_week_days_min = if is_from_monday == (mode & 4 != 0) { 7 } else { 4 };
         let start = |year: i64| {
             let first_week_day = day_number(year, 1, first_week_days_min);
             first_week_day - (first_week_day + 6 - i64::from(is_from_monday)).rem_euclid(7)
         };
-        let (day, own) = (self.day_number(), self.year.cast_signed());
+        let day = self.day_number();
+        let own = self.year.cast_signed();
         let year = match is_never_zero {
             true if day < start(own) => own - 1,
             true if day >= start(own + 1) => own + 1,

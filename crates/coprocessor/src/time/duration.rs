@@ -21,8 +21,8 @@ pub(crate) enum Parsed {
 }
 
 pub(crate) fn to_text(nanos: i64, digits: u8) -> String {
-    let (sign, [hours, minutes, seconds, micros]) =
-        (if nanos < 0 { "-" } else { "" }, parts(nanos));
+    let sign = if nanos < 0 { "-" } else { "" };
+    let [hours, minutes, seconds, micros] = parts(nanos);
     let fraction = fraction_text(micros.cast_unsigned(), digits);
     format!("{sign}{hours:02}:{minutes:02}:{seconds:02}{fraction}")
 }

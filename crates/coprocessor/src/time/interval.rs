@@ -126,7 +126,8 @@ impl Unit {
     /// Reads fields, of which the longest may be left out.
     fn read_fields(self, text: &[u8]) -> (Interval, Option<Error>) {
         let mut runs = text.rsplit(|byte| !byte.is_ascii_digit()).filter(|run| !run.is_empty());
-        let (mut size, mut is_too_large) = (Interval::default(), false);
+        let mut size = Interval::default();
+        let mut is_too_large = false;
         for ((_, step), run) in self.0.iter().rev().zip(&mut runs) {
             // Microseconds are written as a fraction.
             let count = if step.micros == 1 && run.len() < 6 {

@@ -145,7 +145,9 @@ fn timestamps_follow_daylight_saving_time_and_zero_stays_zero() {
         ("America/New_York", "2026-11-01 01:30:00", "2026-11-01 05:30:00"),
         ("Asia/Tokyo", "0000-00-00", "0000-00-00"),
     ] {
-        let (zone, local, utc) = (SessionZone::new(name, 0), time(local).pack(), time(utc).pack());
+        let zone = SessionZone::new(name, 0);
+        let local = time(local).pack();
+        let utc = time(utc).pack();
         assert_eq!((zone.to_local(utc).unwrap(), zone.to_utc(local).unwrap()), (local, utc));
     }
     let unknown = SessionZone::new("Nowhere", 0).to_local(0);
@@ -165,7 +167,8 @@ proptest! {
         unit in "YEAR|WEEK|SECOND|MICROSECOND|YEAR_MONTH|DAY_MICROSECOND",
     ) {
         let zone = SessionZone::new("America/New_York", 0);
-        let (text, stored) = (text.as_bytes(), Time::unpack(bits));
+        let text = text.as_bytes();
+        let stored = Time::unpack(bits);
         let mut parser = Parser::new(&zone, 3);
         let parsed = parser.text(text).unwrap_or(Time::MAX);
         parser.duration(text, 6, true);

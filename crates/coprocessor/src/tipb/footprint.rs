@@ -49,7 +49,8 @@ impl Shape {
     }
 
     fn check(&'static self, plan: &[u8]) -> Result<()> {
-        let (mut open, mut size) = (vec![(self, plan)], 0);
+        let mut open = vec![(self, plan)];
+        let mut size = 0;
         while let Some((shape, rest)) = open.last_mut() {
             if rest.is_empty() {
                 open.pop();

@@ -40,7 +40,8 @@ fn rows(from: i64, to: i64) -> KeyRange {
 /// of `a`, `A` and `b`. Those with an even id have the old format.
 fn table() -> Table {
     let row = |id: i64| {
-        let (amount, name) = (id - 50, b"aAb"[id as usize % 3]);
+        let amount = id - 50;
+        let name = b"aAb"[id as usize % 3];
         let zigzag = (amount << 1 ^ amount >> 63) as u8;
         Bytes::from(match id {
             _ if id % 10 == 0 => vec![8, 4, 0, 8, 6, 2, 2, name],
@@ -141,8 +142,8 @@ fn select(plan: &DagRequest) -> SelectResponse {
 
 /// Formats datums of integers, short strings and `NULL`.
 fn text(response: &SelectResponse) -> String {
-    let (data, mut words) =
-        (response.chunks.iter().flat_map(|it| it.rows_data.clone()), Vec::new());
+    let data = response.chunks.iter().flat_map(|it| it.rows_data.clone());
+    let mut words = Vec::new();
     let mut data = &Vec::from_iter(data)[..];
     while let Some((flag, rest)) = data.split_first() {
         let (bits, after) = kiva_base::codec::decode_varint(rest).unwrap_or_default();

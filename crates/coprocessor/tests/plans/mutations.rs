@@ -79,7 +79,8 @@ impl Mutator {
 #[test]
 fn damaged_plans_and_rows_never_panic() {
     let rounds = std::env::var("KIVA_MUTATIONS").map_or(2, |it| it.parse().unwrap());
-    let (mut mutator, mut answered) = (Mutator(0), 0);
+    let mut mutator = Mutator(0);
+    let mut answered = 0;
     recording::for_each(|table, record| {
         let Some(answer) = record.answers.first() else { return };
         let request = record.request(answer);

@@ -107,13 +107,15 @@ pub(crate) fn for_each(mut visit: impl FnMut(&Table, &Record)) {
 }
 
 fn read(path: &Path, visit: &mut impl FnMut(&Table, &Record)) {
-    let (mut file, mut records) = (File::open(path).unwrap(), Vec::new());
+    let mut file = File::open(path).unwrap();
+    let mut records = Vec::new();
     if path.extension().is_some_and(|it| it == "gz") {
         GzDecoder::new(file).read_to_end(&mut records).unwrap()
     } else {
         file.read_to_end(&mut records).unwrap()
     };
-    let (mut rest, mut table) = (Bytes::from(records), Table::default());
+    let mut rest = Bytes::from(records);
+    let mut table = Table::default();
     while !rest.is_empty() {
         let record = Record::decode_length_delimited(&mut rest).unwrap();
         for Pair { first: key, second: value } in &record.changes {

@@ -37,7 +37,8 @@ struct Outcome {
 
 impl Outcome {
     fn new(plan: &DagRequest, response: &SelectResponse, reference: &SelectResponse) -> Self {
-        let (mut executors, mut offsets) = (&plan.executors[..], &plan.output_offsets);
+        let mut executors = &plan.executors[..];
+        let mut offsets = &plan.output_offsets;
         // To an index lookup, the oracle records the index entries as the answer.
         if let Some(channel) = plan.intermediate_output_channels.first() {
             executors = &executors[..channel.executor_idx as usize - 1];
@@ -94,8 +95,8 @@ fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String)
         Err(Error::Unsupported(what)) => return (Verdict::Unsupported, what),
         Err(error) => return (Verdict::OtherError, format!("Kiva: {error}")),
     };
-    let (ours, theirs) =
-        (Outcome::new(&plan, &response, &reference), Outcome::new(&plan, &reference, &reference));
+    let ours = Outcome::new(&plan, &response, &reference);
+    let theirs = Outcome::new(&plan, &reference, &reference);
     let are_cut = response.warnings.len() == limits::WARNINGS_MAX;
     let verdict = match () {
         () if ours == theirs => return (Verdict::Equal, String::new()),
@@ -110,13 +111,16 @@ fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String)
         () if are_cut && ours.warnings.is_subset(&theirs.warnings) => Verdict::Equal,
         () => Verdict::OtherWarnings,
     };
-    let (ours, theirs) = (ours.without(&theirs), theirs.without(&ours));
+    let only_ours = ours.without(&theirs);
+    let theirs = theirs.without(&ours);
+    let ours = only_ours;
     (verdict, format!("Kiva: {ours}\n    TiDB: {theirs}"))
 }
 
 #[test]
 fn recorded_plans_have_the_answers_of_tidb() {
-    let (mut totals, mut signatures) = (BTreeMap::new(), BTreeMap::new());
+    let mut totals = BTreeMap::new();
+    let mut signatures = BTreeMap::new();
     recording::for_each(|table, record| {
         let verdicts = record.answers.iter().map(|answer| compare(table, record, answer));
         let (verdict, details) = verdicts.max().unwrap_or((Verdict::NoReference, String::new()));

@@ -140,7 +140,8 @@ fn decimal(is_negative: bool, whole: &str, fraction: &str) -> String {
 
 fn decimal_datum(input: &mut &[u8]) -> String {
     let [precision, scale] = [(); 2].map(|()| usize::from(take(input, 1)[0]));
-    let (whole, is_negative) = (precision - scale, input[0] < 0x80);
+    let whole = precision - scale;
+    let is_negative = input[0] < 0x80;
     let groups = [vec![whole % 9], vec![9; whole / 9 + scale / 9], vec![scale % 9]].concat();
     let mut digits = String::new();
     for width in groups.into_iter().filter(|width| *width > 0) {

@@ -143,7 +143,8 @@ pub(super) fn next(
     columns: &mut Option<CsvColumns>,
     remarks: &mut Remarks,
 ) -> Result<Option<Row>, RowError> {
-    let (delimiter, whitespace) = (layout.delimiter.unwrap_or(COMMA), layout.reading.whitespace);
+    let delimiter = layout.delimiter.unwrap_or(COMMA);
+    let whitespace = layout.reading.whitespace;
     let mut is_first = false;
     let columns = match columns.as_ref() {
         Some(columns) => columns,
@@ -201,7 +202,8 @@ fn row(
 ) -> Result<Row, RowError> {
     let CsvRecord { line, mut fields } = record;
     if fields.len() != columns.count {
-        let (count, plural) = (fields.len(), if fields.len() == 1 { "" } else { "s" });
+        let count = fields.len();
+        let plural = if fields.len() == 1 { "" } else { "s" };
         let first = if layout.has_header { "header" } else { "first row" };
         let what = format!("{count} field{plural}, where the {first} has {}", columns.count);
         return Err(RowError::new(line, what));
@@ -268,7 +270,8 @@ fn by_number(first: &CsvRecord, layout: &RowLayout) -> Result<CsvColumns, RowErr
             Err(RowError::new(first.line, what))
         }
     };
-    let (key, value) = (position(&layout.key)?, position(&layout.value)?);
+    let key = position(&layout.key)?;
+    let value = position(&layout.value)?;
     let asked = layout.ttl.as_ref().filter(|_| layout.is_ttl_asked);
     let ttl = asked.map(|number| position(number)).transpose()?;
     let columns = CsvColumns { key, value, ttl, count, is_padded: false, unused: Vec::new() };
@@ -314,7 +317,9 @@ fn read(
     };
     let trims = whitespace == Some(Whitespace::Trim);
     let mut record = CsvRecord { line: input.line, fields: Vec::new() };
-    let (mut field, mut place, mut size) = (Field::default(), FieldState::Start, 0);
+    let mut field = Field::default();
+    let mut place = FieldState::Start;
+    let mut size = 0;
     let finish = |mut field: Field| {
         if trims && !field.is_quoted {
             field.bytes = field.bytes.trim_ascii().to_vec();

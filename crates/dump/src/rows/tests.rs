@@ -182,7 +182,8 @@ fn rows_have_their_line_number() {
 #[test]
 fn columns_are_found_by_name_or_by_number() {
     let mut by_name = layout(RowFormat::Csv);
-    (by_name.key, by_name.value) = ("id".into(), "name".into());
+    by_name.key = "id".into();
+    by_name.value = "name".into();
     let (rows, remarks) = read_all(&by_name, b"name,x,id\nn,1,k\n").expect("valid");
     assert_eq!((&rows[0].key[..], &rows[0].value[..]), (&b"k"[..], &b"n"[..]));
     assert_eq!(remarks, ["unused columns: x"]);
@@ -376,7 +377,8 @@ fn the_lines_format_refuses_data_it_would_lose() {
 #[test]
 fn duplicate_column_names_are_refused() {
     let named = |key: &str, value: &str| {
-        let (key, value) = (key.to_owned(), value.to_owned());
+        let key = key.to_owned();
+        let value = value.to_owned();
         RowLayout { key, value, ..layout(RowFormat::Jsonl) }.check()
     };
     assert!(named("id", "name").is_ok());

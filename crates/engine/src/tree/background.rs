@@ -139,7 +139,8 @@ impl Background {
     /// Returns the pause of a compaction relative to its work, so that all of them together keep
     /// as many of `threads` busy as the urgency calls for.
     pub(super) fn pause_factor(&self, threads: usize) -> f64 {
-        let (mut state, now) = (self.state.lock().ignore_poison(), runtime::now());
+        let mut state = self.state.lock().ignore_poison();
+        let now = runtime::now();
         // Garbage is found and freed in steps, and can wait a while. Write pressure cannot.
         let CompactionBacklog { urgency, pressure, .. } = state.backlog;
         let (mean, updated) = state.mean_urgency.get_or_insert((urgency, now));

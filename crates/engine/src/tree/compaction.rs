@@ -70,7 +70,8 @@ impl Compaction {
                 relocated.extend(blobs.iter().rev().skip(BLOB_REFERENCES_KEPT).map(|it| it.1));
             }
         }
-        let (version, span) = (version.clone(), span_of(&inputs));
+        let version = version.clone();
+        let span = span_of(&inputs);
         Self { kind: CompactionKind::Merge, version, inputs, output, span, relocated }
     }
 

@@ -239,7 +239,9 @@ impl FrameWriter {
     }
 
     fn write(&mut self, syncs: bool) -> Result<()> {
-        let (store, path, len) = (&self.guard.store, self.guard.path(), self.buffer.len() as u64);
+        let store = &self.guard.store;
+        let path = self.guard.path();
+        let len = self.buffer.len() as u64;
         store.io("write", &path, || self.file.write_all(&self.buffer))?;
         store.count_written(self.job, len);
         self.checksum.update(&self.buffer);

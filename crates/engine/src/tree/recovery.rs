@@ -87,7 +87,9 @@ impl CheckedTables {
         for ((height, _), listed) in content.tables {
             let blobs =
                 listed.blobs.iter().map(|(id, bytes)| (files[id].clone(), *bytes)).collect();
-            let (file, span, totals) = (files[&listed.file].clone(), listed.span, listed.totals);
+            let file = files[&listed.file].clone();
+            let span = listed.span;
+            let totals = listed.totals;
             version.insert(height, &Arc::new(Sstable { file, span, totals, blobs }));
         }
         Ok(version)

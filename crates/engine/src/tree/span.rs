@@ -58,7 +58,8 @@ impl KeySpan {
     }
 
     pub(crate) fn intersect(&self, other: &Self) -> Self {
-        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        let start = (&self.start).max(&other.start);
+        let end = (&self.end).min(&other.end);
         Self { start: start.clone(), end: end.clone() }
     }
 

@@ -30,7 +30,9 @@ fn key(number: u32) -> Vec<u8> {
 
 /// Writes 128 KiB at a time, as a store does, and returns the bytes written per byte of values.
 fn write(engine: &TreeEngine, cf: Cf, keys: impl Iterator<Item = Vec<u8>>, size: usize) -> f64 {
-    let (keys, before, values) = (Vec::from_iter(keys), written(engine), noise(1, 128 << 10));
+    let keys = Vec::from_iter(keys);
+    let before = written(engine);
+    let values = noise(1, 128 << 10);
     for keys in keys.chunks(values.len() / size) {
         let mut batch = WriteBatch::new();
         for (key, value) in keys.iter().zip(values.chunks(size)) {
@@ -76,7 +78,8 @@ fn a_range_is_replaced_without_tombstones_or_compactions() {
         let keys = 2_000_000 / size as u32;
         write(&engine, Cf::Default, (0..keys).map(key), size);
         let middle = [(Cf::Default, KeyRange::new(key(keys / 4), key(keys / 4 * 3)).unwrap())];
-        let (before, mut ingestion) = (written(&engine), engine.begin_ingestion());
+        let before = written(&engine);
+        let mut ingestion = engine.begin_ingestion();
         for number in keys / 4..keys / 4 * 3 {
             ingestion.add(Cf::Default, &key(number), Some(&noise(number, size))).unwrap();
         }
@@ -97,7 +100,9 @@ fn a_large_range_delete_hides_older_keys_at_once_and_frees_them_at_the_flush() {
     let (_directory, engine) = create();
     write(&engine, Cf::Default, (0..10_000).map(key), 200);
     engine.compact().unwrap();
-    let (before, earlier, mut batch) = (written(&engine), engine.snapshot(), WriteBatch::new());
+    let before = written(&engine);
+    let earlier = engine.snapshot();
+    let mut batch = WriteBatch::new();
     batch.put(Cf::Default, &key(3_000), b"older");
     for (start, end) in [(2_500, 5_000), (4_000, 7_500)] {
         batch.delete_range(Cf::Default, &KeyRange::new(key(start), key(end)).unwrap());

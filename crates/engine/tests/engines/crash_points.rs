@@ -57,8 +57,8 @@ fn assert_recovers(path: &Path, steps: u32, point: usize) {
 }
 
 fn count_calls() -> usize {
-    let (directory, calls) =
-        (TempDir::new().expect("makes a directory"), Arc::new(Mutex::new(Vec::new())));
+    let directory = TempDir::new().expect("makes a directory");
+    let calls = Arc::new(Mutex::new(Vec::new()));
     let record = calls.clone();
     let hook = move |action: &str, _: &Path| {
         record.lock().expect("no panic").push(action.to_owned());
@@ -82,7 +82,8 @@ struct Unsynced {
 #[test]
 fn a_power_failure_at_any_point_leaves_whole_steps() {
     for point in 0..=count_calls() {
-        let (directory, calls) = (TempDir::new().expect("makes a directory"), AtomicUsize::new(0));
+        let directory = TempDir::new().expect("makes a directory");
+        let calls = AtomicUsize::new(0);
         let unsynced = Arc::new(Mutex::new(Unsynced::default()));
         let record = unsynced.clone();
         let steps = run(directory.path(), move |action, path| {
@@ -116,7 +117,8 @@ fn a_power_failure_at_any_point_leaves_whole_steps() {
 fn a_full_disk_at_any_point_loses_nothing_and_a_compaction_is_retried() {
     let mut retried = 0;
     for point in 0..count_calls() {
-        let (directory, calls) = (TempDir::new().expect("makes a directory"), AtomicUsize::new(0));
+        let directory = TempDir::new().expect("makes a directory");
+        let calls = AtomicUsize::new(0);
         let steps = run(directory.path(), move |_, _| {
             let is_full = calls.fetch_add(1, Ordering::SeqCst) == point;
             if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }

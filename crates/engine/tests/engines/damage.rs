@@ -315,7 +315,8 @@ fn an_unfinished_creation_starts_again() {
 #[test]
 fn unreferenced_tables_and_manifests_are_removed() {
     let directory = closed();
-    let (table, old) = (directory.path().join("tree/tables/999"), directory.path().join("tree/v0"));
+    let table = directory.path().join("tree/tables/999");
+    let old = directory.path().join("tree/v0");
     fs::write(&table, "half a table").expect("writes");
     fs::write(&old, "an old manifest").expect("writes");
     fs::write(directory.path().join("tree/.tmpAbC"), "half a name").expect("writes");

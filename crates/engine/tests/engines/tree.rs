@@ -54,8 +54,10 @@ fn tables(directory: &TempDir) -> usize {
 /// Deletions take seconds on a busy disk that discards blocks.
 #[test]
 fn a_hung_deletion_blocks_no_caller_and_keeps_no_memtable() {
-    let (caller, barrier) = (std::thread::current().id(), Arc::new(Barrier::new(2)));
-    let (inside, is_armed) = (barrier.clone(), Arc::new(AtomicBool::new(false)));
+    let caller = std::thread::current().id();
+    let barrier = Arc::new(Barrier::new(2));
+    let inside = barrier.clone();
+    let is_armed = Arc::new(AtomicBool::new(false));
     let hangs = is_armed.clone();
     let hook = move |action: &str, _: &Path| {
         if action == "remove" && hangs.swap(false, Ordering::SeqCst) {
@@ -658,7 +660,8 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (any::<u8>(), any::<u8>()).prop_map(|(key, value)| Step::Put(key % 32, value)),
         2 => any::<u8>().prop_map(|key| Step::Delete(key % 32)),
         1 => (any::<u8>(), any::<u8>()).prop_map(|(a, b)| {
-            let (a, b) = (a % 32, b % 32);
+            let a = a % 32;
+            let b = b % 32;
             Step::DeleteRange(a.min(b), a.max(b))
         }),
         1 => prop::collection::btree_map(0..32_u8, any::<Option<u8>>(), 0..6)

@@ -28,7 +28,8 @@ fn apply(auth: &mut AuthState, change: Change) -> EtcdResult<()> {
         Change::Enable(token_key) => {
             let root = auth.users.get(ROOT).ok_or(EtcdError::NO_ROOT_USER)?;
             refuse_if(!has_role(root, ROOT), EtcdError::NO_ROOT_ROLE)?;
-            (auth.is_enabled, auth.token_key) = (true, token_key);
+            auth.is_enabled = true;
+            auth.token_key = token_key;
         }
         Change::Replace(new) => *auth = new,
         Change::Disable(_) => auth.is_enabled = false,

@@ -113,7 +113,8 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     fn write_node(&mut self, level: usize, node: &BoltNode, leaf_flags: u32) -> io::Result<u64> {
-        let (mut elements, mut data) = (Vec::new(), Vec::<u8>::new());
+        let mut elements = Vec::new();
+        let mut data = Vec::<u8>::new();
         for (key, value) in &node.pairs {
             let offset = (UNIT * node.pairs.len() - elements.len() + data.len()) as u32;
             data.extend(key);
@@ -134,7 +135,8 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     fn write_page(&mut self, flags: u16, count: u16, body: &[u8]) -> io::Result<u64> {
-        let (id, pages) = (self.pages, (UNIT + body.len()).div_ceil(PAGE_SIZE));
+        let id = self.pages;
+        let pages = (UNIT + body.len()).div_ceil(PAGE_SIZE);
         let mut page = Vec::with_capacity(pages * PAGE_SIZE);
         page.put_u64_le(id);
         page.put_u16_le(flags);
@@ -198,7 +200,8 @@ impl<R: Read + Seek> BoltReader<R> {
     }
 
     fn root_of(&mut self, name: &str) -> BackupResult<Option<Bytes>> {
-        let (buckets, mut found) = (self.page(self.root)?, None);
+        let buckets = self.page(self.root)?;
+        let mut found = None;
         self.walk(buckets, usize::MAX, |key, value| {
             if key == name {
                 found = Some(value);
@@ -220,7 +223,8 @@ impl<R: Read + Seek> BoltReader<R> {
         mut visit: impl FnMut(Bytes, Bytes) -> BackupResult<()>,
     ) -> BackupResult<()> {
         // A tree has each page once, so a cycle exhausts the budget.
-        let (mut pending, mut budget) = (Vec::new(), self.size);
+        let mut pending = Vec::new();
+        let mut budget = self.size;
         loop {
             budget = budget.checked_sub(page.len() as u64).ok_or(DAMAGED)?;
             let elements = (1..=number(&page, 10, 2)? as usize).map(|position| position * UNIT);

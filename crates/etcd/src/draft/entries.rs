@@ -22,7 +22,8 @@ impl Draft {
         entry_size: usize,
     ) -> impl Iterator<Item = EtcdResult<WriteBatch>> + Send {
         let Self { view, state, records, changes, .. } = self;
-        let (mut changes, mut last) = (changes.into_iter(), Some((state, records)));
+        let mut changes = changes.into_iter();
+        let mut last = Some((state, records));
         (0..).map_while(move |entry| {
             let other_size = last.as_ref()?.1.size();
             let mut batch = match encode_changes(&view, &mut changes, entry, entry_size) {
@@ -56,7 +57,9 @@ fn encode_changes(
     entry: u64,
     entry_size: usize,
 ) -> EtcdResult<WriteBatch> {
-    let (mut batch, mut log, mut log_size) = (WriteBatch::new(), ChangeLog::default(), 0);
+    let mut batch = WriteBatch::new();
+    let mut log = ChangeLog::default();
+    let mut log_size = 0;
     while batch.size() + log_size < entry_size
         && let Some(KeyChange { key, revision, version, previous }) = changes.next()
     {

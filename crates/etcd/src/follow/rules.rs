@@ -109,7 +109,8 @@ pub(crate) fn advance(
             // The data must be at exactly the revision at which it was compared with the source.
             refuse_if(!is_forced && step.revision != revision, EtcdError::FOLLOW_STAGE)?;
             next.set_stage(FollowStage::TakenOver);
-            (next.revision, next.is_forced) = (revision, is_forced);
+            next.revision = revision;
+            next.is_forced = is_forced;
         }
     }
     Ok(next)

@@ -100,7 +100,8 @@ impl EtcdMember {
     ) -> EtcdResult<TakeoverReport> {
         let started = self.clock.now();
         let share = |tenths: u32| order.timeout.map(|timeout| started + timeout / 10 * tenths);
-        let (compare_until, fence_until) = (share(COMPARE_TENTHS), share(FENCE_TENTHS));
+        let compare_until = share(COMPARE_TENTHS);
+        let fence_until = share(FENCE_TENTHS);
         let view = self.linearizable_view().await?;
         Rights::of(&*self.auth(&view)?, caller)?.check_root_or(|_| false)?;
         let no_migration = EtcdError::refused("this cluster was not created with --follow");

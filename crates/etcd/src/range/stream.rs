@@ -71,7 +71,8 @@ impl RangeCursor {
             return Ok((RangeResponse { kvs, ..Default::default() }, Some(self)));
         }
         let others = if is_at_limit { view.count(&self.rest, revision)? } else { 0 };
-        let (more, count) = (others > 0 && !count_only, self.sent as i64 + others);
+        let more = others > 0 && !count_only;
+        let count = self.sent as i64 + others;
         Ok((RangeResponse { header: self.header, kvs, more, count }, None))
     }
 }

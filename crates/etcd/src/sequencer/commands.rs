@@ -153,7 +153,8 @@ impl Sequencer<'_> {
         refuse_if(request.ttl > LEASE_TTL_MAX, EtcdError::TTL_TOO_LARGE)?;
         refuse_if(self.member.leases().get(request.id).is_some(), EtcdError::LEASE_EXISTS)?;
         self.check_space(draft, 0)?;
-        let (mut id, ttl) = (request.id, request.ttl.max(LEASE_TTL_MIN));
+        let mut id = request.id;
+        let ttl = request.ttl.max(LEASE_TTL_MIN);
         while id == 0 || self.member.leases().get(id).is_some() {
             self.last_lease += 1;
             id = self.last_lease;

@@ -114,12 +114,15 @@ mod tests {
             (scans, b"abcdef".map(|key| view.get(Cf::Write, &[key]).unwrap()))
         };
         for mut seed in 0..100 {
-            let (engine, mut snapshots, mut entries) = (MemoryEngine::new(), vec![], vec![]);
+            let engine = MemoryEngine::new();
+            let mut snapshots = vec![];
+            let mut entries = vec![];
             for _ in 0..4 {
                 let mut entry = WriteBatch::new();
                 for _ in 0..6 {
                     let [cf, key, value, ..] = split_mix::next(&mut seed).to_le_bytes();
-                    let (cf, key) = (if cf < 50 { Cf::Lock } else { Cf::Write }, [b'a' + key % 6]);
+                    let cf = if cf < 50 { Cf::Lock } else { Cf::Write };
+                    let key = [b'a' + key % 6];
                     if value < 90 { entry.delete(cf, &key) } else { entry.put(cf, &key, &[value]) }
                 }
                 engine.write(&entry).unwrap();

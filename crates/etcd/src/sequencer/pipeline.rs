@@ -77,13 +77,15 @@ impl<'a> BatchPipeline<'a> {
 
     /// Proposes the last entry of a batch. [`Self::wait_for_room`] must precede its decisions.
     pub(super) fn push(&mut self, term: RaftTerm, entry: WriteBatch, replies: PendingReplies) {
-        let (writes, replica) = (EntryWrites::new(&entry), self.member.replica(false));
+        let writes = EntryWrites::new(&entry);
+        let replica = self.member.replica(false);
         let (on_logged, logged) = oneshot::channel();
         let applied = async move {
             let replica = replica.map_err(|_| kiva_base::RegionError::StaleCommand)?;
             replica.propose_observed(term, entry, on_logged).await
         };
-        let (applied, proposed_at) = (maybe_done(applied.boxed()), self.member.clock.now());
+        let applied = maybe_done(applied.boxed());
+        let proposed_at = self.member.clock.now();
         self.batches.push_back(BatchInFlight {
             writes,
             applied,

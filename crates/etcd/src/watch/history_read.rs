@@ -38,7 +38,10 @@ impl HistoryRead {
         options: &Options,
     ) -> EtcdResult<PastEvents> {
         let revision = self.view.state.revision;
-        let (mut events, mut size, mut current, mut last) = (Vec::new(), 0, self.from, revision);
+        let mut events = Vec::new();
+        let mut size = 0;
+        let mut current = self.from;
+        let mut last = revision;
         self.view.changes(self.from, |change| {
             let may_end =
                 change.revision > current || options.flaws.has(EtcdFlaw::RevisionSplitInCatchUp);
@@ -46,7 +49,8 @@ impl HistoryRead {
                 last = current;
                 return Ok(false);
             }
-            (current, size) = (change.revision, size + change.encoded_len());
+            current = change.revision;
+            size += change.encoded_len();
             if index.containing(&change.key).any(|ids| !ids.is_disjoint(unsynced)) {
                 let event = self.view.event(&change, self.with_previous)?;
                 size += event.encoded_len() + ITEM_OVERHEAD;

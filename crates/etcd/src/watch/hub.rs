@@ -143,7 +143,9 @@ impl WatchHub {
         if from < state.ring_start {
             return HubUpdate::Behind(from);
         }
-        let (mut events, mut taken, mut last) = (Vec::new(), 0, from - 1);
+        let mut events = Vec::new();
+        let mut taken = 0;
+        let mut last = from - 1;
         // Whole batches, so that no revision is split.
         for batch in state.ring.range(state.ring.partition_point(|it| it.last_revision < from)..) {
             if taken >= size {
@@ -151,7 +153,8 @@ impl WatchHub {
                 break;
             }
             events.extend_from_slice(&batch.events);
-            (taken, last) = (taken + batch.size, batch.last_revision);
+            taken += batch.size;
+            last = batch.last_revision;
         }
         HubUpdate::Events(events, last)
     }
@@ -190,8 +193,10 @@ impl WatchHub {
         events: Option<(Vec<Event>, usize)>,
     ) {
         let state = &mut *guard;
-        let (first, mut woken) = (state.revision + 1, std::mem::take(&mut state.waiting));
-        (state.sequence, state.revision) = (stored.sequence, stored.revision);
+        let first = state.revision + 1;
+        let mut woken = std::mem::take(&mut state.waiting);
+        state.sequence = stored.sequence;
+        state.revision = stored.revision;
         let mut notify = |position: &mut StreamPosition| {
             // A stream that is behind already keeps its earlier position.
             position.unread.get_or_insert(first);
@@ -263,7 +268,8 @@ impl HubState {
 
 /// Decodes the events of a batch; their keys and values are slices of it.
 fn decode_events(batch: &Bytes) -> EtcdResult<Vec<Event>> {
-    let (mut events, mut replaced) = (Vec::new(), None);
+    let mut events = Vec::new();
+    let mut replaced = None;
     let version = |key, value| decode_version(batch.slice_ref(key), batch.slice_ref(value));
     for op in ops_of(batch) {
         let (kind, key, kv) = match op? {

@@ -55,7 +55,8 @@ impl<T: Default> RangeIndex<T> {
 }
 
 fn common_prefix(range: &KeyRange) -> Bytes {
-    let (start, end) = (range.start(), range.end());
+    let start = range.start();
+    let end = range.end();
     if KeyRange::prefix(start.clone()) == *range {
         return start.clone();
     }

@@ -86,7 +86,8 @@ async fn h2_gets_its_headers_bodies_and_trailers_back() {
 
 #[tokio::test]
 async fn cancelled_calls_and_panics_free_their_streams_and_windows() {
-    let (channel, body) = (channel_to(serve, Http2Settings::MINIMAL), Bytes::from(vec![1; 50_000]));
+    let channel = channel_to(serve, Http2Settings::MINIMAL);
+    let body = Bytes::from(vec![1; 50_000]);
     for _ in 0..40 {
         assert!(until(turns(100), call(&channel, "/hang", body.clone())).await.is_none());
         let failed = unless_stuck(call(&channel, "/panic", body.clone())).await.unwrap();

@@ -44,7 +44,8 @@ fn streams(count: usize, frames: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
 
 /// Returns the last error that the server sends: its kind of frame, and its code.
 fn last_error(frames: &[u8]) -> Option<(u8, u8)> {
-    let (sent, mut error) = (exchange(frames, usize::MAX), None);
+    let sent = exchange(frames, usize::MAX);
+    let mut error = None;
     let mut rest = &sent[..];
     while let [_, high, low, kind, ..] = *rest {
         let frame = rest.split_off(..9 + usize::from(u16::from_be_bytes([high, low])))?;
@@ -55,7 +56,12 @@ fn last_error(frames: &[u8]) -> Option<(u8, u8)> {
 
 #[test]
 fn each_violation_gets_its_error() {
-    let (protocol, flow_control, frame_size, refused, compression, calm) = (1, 3, 6, 7, 9, 11);
+    let protocol = 1;
+    let flow_control = 3;
+    let frame_size = 6;
+    let refused = 7;
+    let compression = 9;
+    let calm = 11;
     let opened = |frames: Vec<u8>| [request(1, b""), frames].concat();
     let endless = [frame(HEADERS, 0, 1, REQUEST), frame(CONTINUATION, 0, 1, b"").repeat(8000)];
     let short = [request(1, b"\x5c\x012"), frame(DATA, END_STREAM, 1, b"x")];

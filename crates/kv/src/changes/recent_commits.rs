@@ -100,7 +100,8 @@ impl RecentCommits {
     pub(crate) fn on_event(&self, event: &RegionEvent<'_>) {
         match *event {
             RegionEvent::BecameLeader { region, term } => {
-                let (floor, is_synced) = (Timestamp::ZERO, flaw::has(TxnFlaw::FeedIgnoresElection));
+                let floor = Timestamp::ZERO;
+                let is_synced = flaw::has(TxnFlaw::FeedIgnoresElection);
                 let state = RegionFloor { term, floor, is_synced, watched_until_ms: 0 };
                 self.index().regions.insert(region, state);
             }
@@ -139,7 +140,8 @@ impl RecentCommits {
             // Other leaders may have committed as far ahead as their horizon, plus a few steps.
             let ahead = (HORIZON_AHEAD_MAX_MS + 1) * Timestamp::PER_MS;
             let above_others = Timestamp(fresh.0.saturating_add(ahead));
-            (region.floor, region.is_synced) = (region.floor.max(above_others), true);
+            region.floor = region.floor.max(above_others);
+            region.is_synced = true;
         }
         let oldest_ms = fresh.physical_ms().saturating_sub(RECENT_COMMITS_AGE_MS);
         let old = index.arrivals.iter().take_while(|entry| entry.1.physical_ms() < oldest_ms);

@@ -33,7 +33,8 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> Result<(), Error> {
-        let (mut has_applied, count) = (false, self.error_counter(command.kind()));
+        let mut has_applied = false;
+        let count = self.error_counter(command.kind());
         let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
             Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
             deleted => deleted,
@@ -62,12 +63,14 @@ impl Executor {
             self.shared.check_deadline(ctx)?;
             timer.enter_stage(CommandStage::Execute);
             // Only a batch that needs the disk waits for the pool, because all writers wait too.
-            let (before, cached) = (progress.clone(), self.shared.region_view(&view, &ctx.rules));
+            let before = progress.clone();
+            let cached = self.shared.region_view(&view, &ctx.rules);
             let mut next = without_disk_reads(|| command.next_batch(&mut progress, &cached));
             if next.is_none() {
                 progress = before;
-                let (shared, scanned, rules) =
-                    (self.shared.clone(), view.clone(), ctx.rules.clone());
+                let shared = self.shared.clone();
+                let scanned = view.clone();
+                let rules = ctx.rules.clone();
                 let scanning = self.run_blocking(move || {
                     let next =
                         command.next_batch(&mut progress, &shared.region_view(&scanned, &rules));

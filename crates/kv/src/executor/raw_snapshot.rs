@@ -117,7 +117,8 @@ impl Executor {
         spawn: impl FnOnce(BoxFuture<'static, ()>),
     ) -> Result<RawSnapshotReply, Error> {
         let _admitted = self.shared.admission.admit(AdmissionClass::LongRead)?;
-        let (snapshots, now) = (&self.shared.raw_snapshots, self.clock().now());
+        let snapshots = &self.shared.raw_snapshots;
+        let now = self.clock().now();
         let soon =
             CommandContext { deadline: Some(now + RAW_SNAPSHOT_PAUSE_MAX), ..<_>::default() };
         let listing = |ranges| RawSnapshotReply { ranges, ..Default::default() };

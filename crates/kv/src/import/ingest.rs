@@ -94,7 +94,8 @@ async fn write_prefix(
 
 /// Returns the range from the first to the last key, if there are any.
 fn key_range(versions: &WriteVersions) -> Option<KeyRange> {
-    let ((first, _), (last, _)) = (versions.pairs.first()?, versions.pairs.last()?);
+    let (first, _) = versions.pairs.first()?;
+    let (last, _) = versions.pairs.last()?;
     KeyRange::new(first.as_bytes().to_vec(), kiva_base::successor(last.as_bytes()))
 }
 
@@ -116,8 +117,12 @@ fn reroute(executor: &Executor, ctx: &mut CommandContext, key: &Key) -> bool {
     let candidates =
         peers.filter(|it| !it.region.peers.is_empty() && it.region.contains(key.as_bytes()));
     let Some(info) = candidates.max_by_key(|it| it.region.epoch.version) else { return false };
-    let (region, epoch) = (info.region.id.get(), Some(info.region.epoch));
+    let region = info.region.id.get();
+    let epoch = Some(info.region.epoch);
     let has_changed = (region, epoch) != (ctx.region, ctx.epoch);
-    (ctx.region, ctx.epoch, ctx.peer, ctx.term) = (region, epoch, info.peer.id.get(), 0);
+    ctx.region = region;
+    ctx.epoch = epoch;
+    ctx.peer = info.peer.id.get();
+    ctx.term = 0;
     has_changed
 }

@@ -107,7 +107,8 @@ impl Upload {
     /// Writes the buffer as a chunk.
     async fn flush(&mut self) -> Result<(), Error> {
         self.executor.router().check_disk_space()?;
-        let (pairs, stored_size) = (mem::take(&mut self.buffer), mem::take(&mut self.stored_size));
+        let pairs = mem::take(&mut self.buffer);
+        let stored_size = mem::take(&mut self.stored_size);
         let offset = self.file.reserve(pairs.size())?;
         let file = self.file.file.clone();
         let write = move || {
@@ -131,7 +132,8 @@ impl Upload {
 impl UploadFile {
     pub(super) fn new(file: File, usage: Arc<Usage>) -> Result<Self, RegionError> {
         let others = usage.files.fetch_add(1, Ordering::Relaxed);
-        let (file, commit_ts) = (Arc::new(file), Timestamp::ZERO);
+        let file = Arc::new(file);
+        let commit_ts = Timestamp::ZERO;
         let file = Self { file, usage, size: 0, commit_ts, chunks: Vec::new() };
         if others >= UPLOADS_MAX {
             return Err(RegionError::ServerIsBusy { reason: format!("{others} uploads are open") });
@@ -141,7 +143,8 @@ impl UploadFile {
 
     /// Counts more bytes at the end of the file, and returns their offset.
     fn reserve(&mut self, size: usize) -> Result<u64, RegionError> {
-        let (offset, size) = (self.size, size as u64);
+        let offset = self.size;
+        let size = size as u64;
         self.size += size;
         let total = self.usage.bytes.fetch_add(size, Ordering::Relaxed) + size;
         if total > self.usage.bytes_max {
@@ -159,7 +162,8 @@ impl UploadFile {
     /// Divides the chunks into log entries of about equal size.
     pub(super) fn entries(&self) -> Vec<&[Chunk]> {
         let total: usize = self.chunks.iter().map(|chunk| chunk.stored_size).sum();
-        let (share, mut size) = (total / total.div_ceil(IMPORT_ENTRY_BYTES).max(1), 0);
+        let share = total / total.div_ceil(IMPORT_ENTRY_BYTES).max(1);
+        let mut size = 0;
         let share_entry = |chunk: &Chunk, next: &Chunk| {
             size += chunk.stored_size;
             if size >= share || size + next.stored_size > IMPORT_ENTRY_BYTES {
@@ -176,7 +180,8 @@ impl UploadFile {
         executor: &Executor,
         chunks: &[Chunk],
     ) -> Result<WriteVersions, Error> {
-        let (file, chunks) = (self.file.clone(), chunks.to_vec());
+        let file = self.file.clone();
+        let chunks = chunks.to_vec();
         let reading = executor.run_blocking(move || {
             chunks.into_iter().try_fold(Vec::new(), |mut pairs, chunk| {
                 pairs.extend(read_pairs(&file, chunk)?);

@@ -40,8 +40,9 @@ fn is_woken(handle: &LockWaitHandle) -> bool {
 #[test]
 fn a_released_lock_wakes_one_waiter_after_the_other() {
     let waits = LockWaitQueues::default();
-    let (first, second, third) =
-        (wait(&waits, 2, 1, "k"), wait(&waits, 3, 1, "k"), wait(&waits, 4, 1, "k"));
+    let first = wait(&waits, 2, 1, "k");
+    let second = wait(&waits, 3, 1, "k");
+    let third = wait(&waits, 4, 1, "k");
     let other = wait(&waits, 5, 1, "l");
     assert!(!is_woken(&first));
     release(&waits, "k");
@@ -114,7 +115,8 @@ fn a_new_holder_may_cause_a_deadlock_with_a_later_waiter() {
 #[test]
 fn a_wait_in_a_deadlock_across_stores_is_ended() {
     let waits = LockWaitQueues::default();
-    let (handle, other) = (wait(&waits, 2, 1, "k"), wait(&waits, 3, 1, "k"));
+    let handle = wait(&waits, 2, 1, "k");
+    let other = wait(&waits, 3, 1, "k");
     let step = |txn, holder, key: &'static str| WaitFor {
         txn: Timestamp(txn),
         holder: Timestamp(holder),

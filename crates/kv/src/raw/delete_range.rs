@@ -108,7 +108,8 @@ pub(crate) fn delete_chunk(
         }
         batch.size()
     };
-    let (mut count, mut size) = (0, 0);
+    let mut count = 0;
+    let mut size = 0;
     let mut next = || match cf {
         Cf::Lock | Cf::Write => pairs.next(),
         _ => Ok(pairs.next_key()?.map(|(key, _)| (key, Bytes::new()))),

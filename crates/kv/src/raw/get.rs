@@ -73,7 +73,8 @@ impl ReadCommand for RawBatchGet {
 
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
         let cf = family(view.api, &self.cf)?;
-        let (mut pairs, mut size) = (Vec::new(), ReadStats::default());
+        let mut pairs = Vec::new();
+        let mut size = ReadStats::default();
         for key in &self.keys {
             if let Some(value) = view.raw_value(cf, key)? {
                 size = size.with_pair(key.as_bytes().len() + value.value.len());

@@ -132,7 +132,8 @@ impl ReadCommand for RawBatchScan {
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
-        let (mut pairs, mut size) = (Vec::new(), ReadStats::default());
+        let mut pairs = Vec::new();
+        let mut size = ReadStats::default();
         for (start, end) in ranges(self) {
             let scan = RawScan {
                 cf: self.cf.clone(),
@@ -165,8 +166,10 @@ pub(crate) fn scan_page(
     end: &Key,
 ) -> Result<Vec<ExpiringPair>, Error> {
     let range = view.api.stored_range(KeyMode::Raw, start, end).unwrap_or(KeyRange::EMPTY);
-    let (range, cf) = (range.intersect(view.range), family(view.api, cf)?);
-    let (mut pairs, mut size) = (Vec::new(), 0);
+    let range = range.intersect(view.range);
+    let cf = family(view.api, cf)?;
+    let mut pairs = Vec::new();
+    let mut size = 0;
     if range.is_empty() {
         return Ok(pairs);
     }

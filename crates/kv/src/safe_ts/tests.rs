@@ -32,7 +32,8 @@ impl Region {
     }
 
     fn lock(&mut self, key: u64, start: u64, kind: LockKind) {
-        let (key, record) = (key.to_be_bytes(), lock(start, kind).encode());
+        let key = key.to_be_bytes();
+        let record = lock(start, kind).encode();
         self.start_timestamps.insert(Bytes::copy_from_slice(&key), Timestamp(start));
         self.apply(|batch| batch.put(Cf::Lock, &key, &record));
     }
@@ -75,7 +76,8 @@ fn numbers() -> impl FnMut(u64) -> u64 {
 fn the_oldest_lock_is_never_reported_too_young() {
     let mut random = numbers();
     let mut region = Region::new();
-    let (mut running_scan, mut exact) = (None, 0);
+    let mut running_scan = None;
+    let mut exact = 0;
     for clock in 1..20_000 {
         // Twice as many keys as are tracked; most transactions are short.
         let key = random(2 * OLDEST_LOCKS_MAX as u64);
@@ -101,7 +103,8 @@ fn the_oldest_lock_is_never_reported_too_young() {
             still => still,
         };
         if clock % 10 == 0 {
-            let (known, expected_oldest) = (region.locks.oldest(), region.expected_oldest());
+            let known = region.locks.oldest();
+            let expected_oldest = region.expected_oldest();
             assert!(known <= expected_oldest, "at {clock}: {known} and {expected_oldest}");
             exact += u64::from(known == expected_oldest);
         }

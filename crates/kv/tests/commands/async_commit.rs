@@ -128,7 +128,8 @@ fn repeated_reads_at_a_timestamp_return_the_same_value() {
     deliver_timestamp(&store, 1_000);
     let clock = std::sync::atomic::AtomicU64::new(2_000);
     let next = || clock.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-    let (store, next) = (&store, &next);
+    let store = &store;
+    let next = &next;
     let reads: Vec<(u64, Option<Bytes>)> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..2)
             .map(|_| {

@@ -129,7 +129,8 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
     let now = AtomicU64::new(100);
     thread::scope(|threads| {
         for txn in 2..=20 {
-            let (store, now) = (&store, &now);
+            let store = &store;
+            let now = &now;
             threads.spawn(move || {
                 // After a conflict the request is repeated at a newer timestamp, as clients do.
                 let (for_update_ts, found) = loop {

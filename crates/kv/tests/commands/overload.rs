@@ -42,7 +42,8 @@ impl ManualPool {
 
 /// Returns a second executor for the replicas of a store, and its pool.
 fn executor_with_manual_pool(store: &Store, options: Options) -> (Executor, Arc<ManualPool>) {
-    let (router, pool) = (store.executor.router().clone(), Arc::new(ManualPool::default()));
+    let router = store.executor.router().clone();
+    let pool = Arc::new(ManualPool::default());
     let ports = kiva_kv::ExecutorPorts { pool: pool.clone(), ..store.ports.clone() };
     let executor = Executor::new(ApiVersion::V1, router, ports, options);
     (executor, pool)
@@ -297,7 +298,8 @@ fn locks_count_in_a_response() {
     let deletes: Vec<_> = keys.iter().map(|key| (key.as_str(), MutationOp::Delete)).collect();
     let written = store.write(prewrite(&deletes, 10));
     written.expect("a write").expect("no conflict");
-    let (executor, version) = (executor_with_small_responses(&store), Timestamp(20));
+    let executor = executor_with_small_responses(&store);
+    let version = Timestamp(20);
     let get = |count| {
         let get = kiva_txn::BatchGet { keys: vec![keys[0].clone().into(); count], version };
         block_on(executor.read(&store.ctx, get))
@@ -305,7 +307,8 @@ fn locks_count_in_a_response() {
     assert!(get(10).is_ok() && is_too_large(get(20)));
     let scan = Scan { limit: 40, version, ..Scan::default() };
     assert!(is_too_large(block_on(executor.read(&store.ctx, scan))));
-    let (start, end) = (Key::default(), Key::default());
+    let start = Key::default();
+    let end = Key::default();
     let locks = kiva_txn::ScanLock { start, end, max_version: version, limit: usize::MAX };
     assert!(is_too_large(block_on(executor.read(&store.ctx, locks))));
 }
@@ -316,7 +319,8 @@ fn mvcc_info_ends_before_it_is_too_large() {
     for start in (10..).step_by(10).take(12) {
         let put = prewrite(&[("k", MutationOp::Put("v".repeat(1_000).into()))], start);
         store.write(put).expect("a write").expect("no lock");
-        let (start_ts, commit_ts) = (Timestamp(start), Timestamp(start + 1));
+        let start_ts = Timestamp(start);
+        let commit_ts = Timestamp(start + 1);
         let commit = Commit { keys: vec!["k".into()], start_ts, commit_ts };
         store.write(commit).expect("a write").expect("its lock");
     }
@@ -342,7 +346,8 @@ fn commits_are_admitted_while_writes_are_at_their_limit() {
 
     // This leader gets no timestamp, so a calculated commit waits.
     let status = store.executor.router().regions().remove(0);
-    let (region, term) = (status.region.id, status.term);
+    let region = status.region.id;
+    let term = status.term;
     executor.concurrency_manager().on_event(&RegionEvent::BecameLeader { region, term });
     let large = prewrite(&[("k", MutationOp::Put("large".into()))], 20);
     let large = Prewrite { mode: CommitMode::OnePhase, ..large };

@@ -432,7 +432,9 @@ fn a_range_deletion_that_stops_half_way_returns_unknown() {
     let store = Store::reopen(engine, disk, ApiVersion::V1);
     let deadline = store.clock.now() + Duration::from_secs(5);
     let ctx = CommandContext { deadline: Some(deadline), ..store.ctx.clone() };
-    let (engine, clock, has_passed) = (store.engine.clone(), store.clock.clone(), Once::new());
+    let engine = store.engine.clone();
+    let clock = store.clock.clone();
+    let has_passed = Once::new();
     let pass_deadline = move || {
         if stored(&engine, Cf::Default, b"k000000").is_none() {
             has_passed.call_once(|| clock.advance(Duration::from_secs(6)));

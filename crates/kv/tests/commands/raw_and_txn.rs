@@ -76,7 +76,8 @@ fn move_to_legacy_layout(engine: &MemoryEngine) {
     }
     engine.write(&batch).expect("memory");
 
-    let (mut batch, view) = (WriteBatch::new(), engine.snapshot());
+    let mut batch = WriteBatch::new();
+    let view = engine.snapshot();
     for (cf, raw_family) in FAMILIES.into_iter().zip([Cf::RawDefault, Cf::RawLock, Cf::RawWrite]) {
         for (key, value) in all(engine, raw_family) {
             let is_free = view.get(cf, &key).expect("memory").is_none();
@@ -101,7 +102,8 @@ impl Clients {
     }
 
     fn put_raw(&self, cf: Cf, key: &[u8], value: &[u8]) {
-        let (key, value) = (Key::from(key.to_vec()), Bytes::copy_from_slice(value));
+        let key = Key::from(key.to_vec());
+        let value = Bytes::copy_from_slice(value);
         let put = RawBatchPut {
             cf: cf.name().into(),
             for_cas: false,
@@ -148,7 +150,8 @@ impl Clients {
     }
 
     fn scan_raw(&self, cf: Cf, order: Order, limit: usize) -> Vec<(Vec<u8>, Bytes)> {
-        let (start, end) = (Key::default(), Key::default());
+        let start = Key::default();
+        let end = Key::default();
         let scan = RawScan { cf: cf.name().into(), start, end, limit, key_only: false, order };
         let pairs = block_on(self.store.executor.read(&self.store.ctx, scan));
         pairs.expect("a raw scan").into_iter().map(|(key, value)| (key.0.to_vec(), value)).collect()
@@ -169,7 +172,8 @@ impl Clients {
 
     fn commit(&self, keys: &[&str], start_ts: u64) {
         let keys = keys.iter().map(|key| Key::from(key.to_string())).collect();
-        let (start_ts, commit_ts) = (Timestamp(start_ts), Timestamp(start_ts + 1));
+        let commit_ts = Timestamp(start_ts + 1);
+        let start_ts = Timestamp(start_ts);
         let commit = Commit { keys, start_ts, commit_ts };
         let reply = block_on(self.store.executor.write(&self.store.ctx, commit));
         reply.expect("the store works").expect("it has the locks");
@@ -188,7 +192,8 @@ impl Clients {
     }
 
     fn get(&self, key: &str, version: u64) -> Option<Bytes> {
-        let (key, version) = (Key::from(key.to_owned()), Timestamp(version));
+        let key = Key::from(key.to_owned());
+        let version = Timestamp(version);
         let get = Get { key, version };
         let found = block_on(self.store.executor.read(&self.store.ctx, get));
         found.expect("the store works").expect("no lock")
@@ -466,7 +471,8 @@ fn run_step(clients: &Clients, model: &mut Model, step: &Step, now: u64) {
     let time = StepTime { now, last: model.last };
     match step {
         Step::PutRaw(cf, key, value) => {
-            let (key, value) = (key.bytes(time), raw_value(*value, now));
+            let key = key.bytes(time);
+            let value = raw_value(*value, now);
             clients.put_raw(FAMILIES[*cf], &key, &value);
             model.raw[*cf].insert(key, value.into());
         }
@@ -476,7 +482,8 @@ fn run_step(clients: &Clients, model: &mut Model, step: &Step, now: u64) {
             model.raw[*cf].remove(&key);
         }
         Step::SwapRaw(cf, key, matches_value, value) => {
-            let (key, value) = (key.bytes(time), raw_value(*value, now));
+            let key = key.bytes(time);
+            let value = raw_value(*value, now);
             let before = model.raw[*cf].get(&key).cloned();
             let expected = if *matches_value { before } else { Some("never".into()) };
             let succeeded = clients.swap_raw(FAMILIES[*cf], &key, expected, &value);
@@ -486,8 +493,10 @@ fn run_step(clients: &Clients, model: &mut Model, step: &Step, now: u64) {
             }
         }
         Step::DeleteRawRange(cf, one, other) => {
-            let (one, other) = (one.bytes(time), other.bytes(time));
-            let (start, end) = (one.clone().min(other.clone()), one.max(other));
+            let one = one.bytes(time);
+            let other = other.bytes(time);
+            let start = one.clone().min(other.clone());
+            let end = one.max(other);
             clients.delete_raw_range(FAMILIES[*cf], &start, &end);
             model.raw[*cf].retain(|key, _| *key < start || *key >= end);
         }
@@ -507,7 +516,8 @@ fn run_step(clients: &Clients, model: &mut Model, step: &Step, now: u64) {
                 |value: &Option<Bytes>| value.clone().map_or(MutationOp::Delete, MutationOp::Put);
             let ops: Vec<_> = writes.iter().map(|(key, value)| (*key, op(value))).collect();
             clients.prewrite(&ops, now);
-            (model.running, model.last) = (Some((now, writes)), now);
+            model.running = Some((now, writes));
+            model.last = now;
         }
         Step::Finish(commits) => {
             let Some((start, writes)) = model.running.take() else { return };
@@ -633,7 +643,8 @@ fn at_cluster_version_1_nothing_is_written_to_the_separate_families() {
     assert_eq!(used(), [false; 4]);
 
     // The place of this raw key has the long value.
-    let (key, value) = (Key::from("k").encode().append_ts(Timestamp(1)).into(), "raw".into());
+    let key = Key::from("k").encode().append_ts(Timestamp(1)).into();
+    let value = "raw".into();
     let pairs = vec![PutPair { key, value, ttl_s: 0 }];
     let put = RawBatchPut { cf: String::new(), for_cas: false, pairs };
     let refusal = block_on(clients.store.executor.write(&clients.store.ctx, put)).unwrap_err();
@@ -661,8 +672,11 @@ fn a_leader_that_has_not_heard_of_the_upgrade_replaces_values_in_the_separate_fa
 #[test]
 fn at_cluster_version_1_commands_with_new_records_are_refused_by_name() {
     let Clients { store } = Clients::new().at_version(ClusterVersion::OLDEST);
-    let (executor, ctx) = (&store.executor, &store.ctx);
-    let (version, start_ts, commit_ts) = (Timestamp(1), Timestamp(2), Timestamp(3));
+    let executor = &store.executor;
+    let ctx = &store.ctx;
+    let version = Timestamp(1);
+    let start_ts = Timestamp(2);
+    let commit_ts = Timestamp(3);
     let lock = PessimisticLock { is_shared: true, ..requests::lock_request("k", 5) };
     let prewrite = requests::prewrite(&[("k", MutationOp::SharedLock)], 5);
     let import = WriteVersions { start_ts, commit_ts, pairs: vec![("k".into(), Some(long("v")))] };

@@ -12,7 +12,8 @@ use kiva_testkit::stepped::ThreadedStore as Store;
 
 /// Executes a step, and returns its reply with the task that it has spawned.
 fn run(store: &Store, step: RawSnapshotStep) -> (RawSnapshotReply, Option<BoxFuture<'static, ()>>) {
-    let (call, mut task) = (RawSnapshotCall { id: Timestamp(1), step }, None);
+    let call = RawSnapshotCall { id: Timestamp(1), step };
+    let mut task = None;
     let reply = block_on(store.executor.raw_snapshot(call, |spawned| task = Some(spawned)));
     (reply.expect("the store works"), task)
 }

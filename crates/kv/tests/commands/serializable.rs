@@ -123,7 +123,8 @@ fn write_skew_within_a_region_commits_only_the_first_transaction() {
 /// A store finds no write to a key of another region, which does not mean that there is none.
 #[test]
 fn write_skew_across_two_stores_commits_neither_transaction() {
-    let (left, right) = (leader_of("", "m"), leader_of("m", ""));
+    let left = leader_of("", "m");
+    let right = leader_of("m", "");
     let first = commit(&left, serializable(&[single("z")], "a", 20));
     let second = commit(&right, serializable(&[single("a")], "z", 21));
     assert_eq!([first, second], [OnlyLocked, OnlyLocked]);

@@ -20,7 +20,8 @@ fn lock(store: &Store, key: &'static str, start_ts: u64) {
 }
 
 fn commit(store: &Store, key: &'static str, start_ts: u64, commit_ts: u64) {
-    let (start_ts, commit_ts) = (Timestamp(start_ts), Timestamp(commit_ts));
+    let start_ts = Timestamp(start_ts);
+    let commit_ts = Timestamp(commit_ts);
     let commit = Commit { keys: vec![key.into()], start_ts, commit_ts };
     let reply = store.write(commit);
     reply.expect("the store works").expect("it was locked");

@@ -121,8 +121,8 @@ fn a_status_check_and_a_commit_return_the_same_result() {
         let commit = commit(&["p"], start, start + 5);
         // Both run concurrently, and take turns in requesting their latches first.
         let (committed, status) = block_on(async {
-            let (commit, check) =
-                (store.executor.write(&store.ctx, commit), store.executor.write(&store.ctx, check));
+            let commit = store.executor.write(&store.ctx, commit);
+            let check = store.executor.write(&store.ctx, check);
             match round % 2 {
                 0 => futures_util::join!(commit, check),
                 _ => {
@@ -334,7 +334,8 @@ fn transactions_below_the_gc_watermark_are_refused() {
     write(&store, prewrite(&[("c", "v")], 8)).expect("no conflict");
     write(&store, commit(&["c"], 8, 35)).expect("it holds the lock");
     // Like the GC worker, but without its pauses.
-    let (router, at) = (store.executor.router(), Timestamp(10));
+    let router = store.executor.router();
+    let at = Timestamp(10);
     router.gc_watermark().raise(at, &**router.engine()).expect("memory");
     let gc_batch = kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL, at);
     let gc_batch = gc_batch.expect("valid records");

@@ -135,7 +135,8 @@ fn an_in_flight_lock_is_listed_by_start_timestamp() {
     stallable.set_stalled(true);
     let mut write = pin!(write("t"));
     let locks = |max_version| {
-        let (max_version, limit) = (Timestamp(max_version), 9);
+        let max_version = Timestamp(max_version);
+        let limit = 9;
         store.executor.read(&store.ctx, ScanLock { max_version, limit, ..Default::default() })
     };
     for _ in 0..3 {

@@ -134,7 +134,8 @@ impl TlsCredentials {
     ) -> Result<Self, TlsFileError> {
         let last_load = Mutex::new(LastLoad { stamps: files.stamps(), error: None });
         let material = Arc::new(Material::parse(&files, FileContents::read(&files)?, now())?);
-        let (node, material) = (node(&material), watch::Sender::new(material));
+        let node = node(&material);
+        let material = watch::Sender::new(material);
         let credentials = Self(Arc::new(WatchedFiles { files, node, material, last_load }));
         credentials.check_node(&credentials.current())?;
         Ok(credentials)

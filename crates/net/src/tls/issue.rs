@@ -91,7 +91,8 @@ impl CertificateAuthority {
 
     /// Parses the certificate and the key of a CA.
     pub fn decode(ca: &IssuedCertificate) -> Result<Self, IssueError> {
-        let (cert, key) = (decode_certificate(&ca.cert)?, KeyPair::from_pem(&ca.key)?);
+        let cert = decode_certificate(&ca.cert)?;
+        let key = KeyPair::from_pem(&ca.key)?;
         if *parse(&cert)?.public_key().subject_public_key.data != *key.der_bytes() {
             return Err(IssueError::WrongKey);
         }
@@ -105,7 +106,8 @@ impl CertificateAuthority {
         purpose: CertificateUse<'_>,
         validity: Validity,
     ) -> Result<IssuedCertificate, IssueError> {
-        let (mut params, key) = (leaf(name, purpose, validity)?, KeyPair::generate()?);
+        let mut params = leaf(name, purpose, validity)?;
+        let key = KeyPair::generate()?;
         params.use_authority_key_identifier_extension = true;
         let cert = params.signed_by(&key, &self.issuer)?.pem();
         Ok(IssuedCertificate { cert, key: key.serialize_pem() })

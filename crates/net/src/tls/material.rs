@@ -85,8 +85,10 @@ impl Material {
         now: UnixTime,
     ) -> Result<Self, TlsFileError> {
         let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let (mut own, mut own_names, mut verifiers, mut expiry) =
-            (None, CertificateNames::default(), None, Vec::new());
+        let mut own = None;
+        let mut own_names = CertificateNames::default();
+        let mut verifiers = None;
+        let mut expiry = Vec::new();
         if let Some((cert_path, key_path)) = &files.identity {
             let chain = certificates(cert_path, &contents.cert)?;
             let mut not_after_s = i64::MAX;
@@ -102,7 +104,8 @@ impl Material {
             own = Some(Arc::new(certified_key(chain, cert_path, key_path, &contents.key)?));
         }
         if let Some(path) = &files.ca {
-            let (mut roots, mut not_after_s) = (RootCertStore::empty(), i64::MIN);
+            let mut roots = RootCertStore::empty();
+            let mut not_after_s = i64::MIN;
             let trusted = certificates(path, &contents.ca)?;
             for certificate in trusted.clone() {
                 // While a CA is replaced the file has two, and the newer one counts.
@@ -208,8 +211,8 @@ fn parse<'a>(path: &Path, der: &'a [u8]) -> Result<X509Certificate<'a>, TlsFileE
 }
 
 fn check_own(path: &Path, own: &X509Certificate<'_>, now_s: i64) -> Result<(), TlsFileError> {
-    let (first, last) =
-        (own.validity().not_before.timestamp(), own.validity().not_after.timestamp());
+    let first = own.validity().not_before.timestamp();
+    let last = own.validity().not_after.timestamp();
     let reason = if own.version() != X509Version::V3 {
         "is not of X.509 version 3: issue it with an extension, such as extendedKeyUsage".into()
     } else if now_s > last {

@@ -27,7 +27,8 @@ struct EcdsaP521(AlgorithmIdentifier, &'static digest::Algorithm);
 /// Adds the curve with the lowest preference. Leaks the new lists, so it is called once.
 pub(super) fn with_p521(mut provider: CryptoProvider) -> CryptoProvider {
     let known = &mut provider.signature_verification_algorithms;
-    let (mut all, mut mapping) = (known.all.to_vec(), known.mapping.to_vec());
+    let mut all = known.all.to_vec();
+    let mut mapping = known.mapping.to_vec();
     for (scheme, algorithm) in &ALGORITHMS {
         let algorithm: &dyn SignatureVerificationAlgorithm = algorithm;
         all.push(algorithm);
@@ -36,7 +37,8 @@ pub(super) fn with_p521(mut provider: CryptoProvider) -> CryptoProvider {
             None => mapping.push((*scheme, vec![algorithm].leak())),
         }
     }
-    (known.all, known.mapping) = (all.leak(), mapping.leak());
+    known.all = all.leak();
+    known.mapping = mapping.leak();
     provider
 }
 

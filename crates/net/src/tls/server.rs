@@ -68,7 +68,8 @@ impl ServerTls {
         &self,
         stream: S,
     ) -> Result<(MaybeTlsStream<S>, Option<ClientCertificate>), (io::Error, S)> {
-        let (mut changes, verified_at) = (self.credentials.subscribe(), now());
+        let mut changes = self.credentials.subscribe();
+        let verified_at = now();
         let material = changes.borrow_and_update().clone();
         let acceptor = match self.acceptor(&material) {
             Ok(acceptor) => acceptor,

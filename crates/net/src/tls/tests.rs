@@ -25,7 +25,8 @@ fn days(first: i64, last: i64) -> Validity {
 
 impl TestCa {
     fn new() -> Self {
-        let (directory, ca) = (TempDir::new().unwrap(), CertificateAuthority::create(days(-9, 9)));
+        let directory = TempDir::new().unwrap();
+        let ca = CertificateAuthority::create(days(-9, 9));
         let ca = ca.unwrap();
         fs::write(directory.path().join("ca"), &ca.cert).unwrap();
         Self { directory, ca: CertificateAuthority::decode(&ca).unwrap() }
@@ -41,7 +42,8 @@ impl TestCa {
         let purpose =
             if host.is_empty() { CertificateUse::Client } else { CertificateUse::Node(&hosts) };
         let issued = self.ca.issue(name, purpose, validity).unwrap();
-        let (cert, key) = (self.path(name), self.path(&format!("{name}-key")));
+        let cert = self.path(name);
+        let key = self.path(&format!("{name}-key"));
         fs::write(&cert, issued.cert).unwrap();
         fs::write(&key, issued.key).unwrap();
         TlsFiles::new(self.path("ca"), cert, key)
@@ -90,7 +92,8 @@ async fn refusal(server: &ServerTls, client: TlsFiles) -> String {
 
 #[tokio::test]
 async fn a_handshake_names_the_client_or_the_fault() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let mut node = server(ca.issue("node", "127.0.0.1", days(-1, 1)));
     let ann = ca.issue("ann", "", days(-1, 1));
     assert_eq!(&*connect(&node, ann.clone()).await.unwrap().unwrap().identity.name, "ann");
@@ -167,7 +170,8 @@ async fn only_accept_mode_falls_back_to_a_plain_connection() {
 
 #[test]
 fn unusable_files_are_refused_with_their_path_and_the_cause() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let good = ca.issue("node", "db1", days(-1, 1));
     ca.issue("ann", "db1", days(-1, 1));
     let pair = |cert, key| good.clone().with_identity(ca.path(cert), ca.path(key));
@@ -221,7 +225,8 @@ fn a_bad_replacement_keeps_the_previous_certificate() {
     let ca = TestCa::new();
     let files = ca.issue("node", "db1", days(-1, 1));
     let node = TlsCredentials::open_node(files, vec!["db1".into()], AllowedNames::default());
-    let (node, later) = (node.unwrap(), days(-1, 5));
+    let node = node.unwrap();
+    let later = days(-1, 5);
     let before = node.expiry();
     for (host, validity, words) in [("db1", days(-2, -1), "expired"), ("db2", later, "db1")] {
         ca.issue("node", host, validity);

@@ -31,7 +31,8 @@ struct EntryBatch {
 
 impl EntryBatch {
     fn new(entries: Entries) -> Option<Self> {
-        let (first, last) = (entries.first()?.index, entries.last()?.id());
+        let first = entries.first()?.index;
+        let last = entries.last()?.id();
         Some(Self { entries, first, last })
     }
 

@@ -54,7 +54,8 @@ impl Node {
                 follower.on_heartbeat(&mut self.state, from, commit, round);
             }
             Body::Snapshot(snapshot) => {
-                let (role, state) = (&mut self.role, &mut self.state);
+                let role = &mut self.role;
+                let state = &mut self.state;
                 let follower = Self::on_leader_message(role, state, from, Round::ZERO);
                 return follower.on_snapshot(&mut self.state, from, snapshot);
             }
@@ -274,7 +275,8 @@ impl Node {
     /// the message were dropped then, the group would accept no writes until the transfer is
     /// abandoned.
     fn on_timeout_now(&mut self, from: NodeId, round: Round) {
-        let (term, reason) = (self.state.term.next(), VoteReason::Transfer { round });
+        let term = self.state.term.next();
+        let reason = VoteReason::Transfer { round };
         let is_leaders = self.state.leader.is_none_or(|leader| leader == from);
         let is_over = self.state.lease_grant.forbids_transfer(term, round);
         if !is_leaders || is_over || self.breaks_lease(term, reason) {

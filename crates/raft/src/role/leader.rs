@@ -136,7 +136,8 @@ impl Leader {
     /// received, which may be recent. This term has no further heartbeat round, so no lease is
     /// violated.
     pub(crate) fn resign(&self, state: &mut State) {
-        let (id, round) = (state.id(), self.rounds.beyond_handover());
+        let id = state.id();
+        let round = self.rounds.beyond_handover();
         let voters = self.progress.iter().filter(|one| one.id != id && one.joint_role.is_voter());
         if let Some(successor) = voters.max_by_key(|one| (one.matched, Reverse(one.silent_ticks))) {
             state.send(successor.id, Body::TimeoutNow { round });
@@ -211,11 +212,13 @@ impl Leader {
         if let Some(transfer) = &self.transfer {
             return Err(ProposeError::TransferInProgress { target: transfer.target });
         }
-        let (size, max) = (payload.size(), state.config.entry_bytes_max);
+        let size = payload.size();
+        let max = state.config.entry_bytes_max;
         if size > max {
             return Err(ProposeError::TooLarge { size, max });
         }
-        let (bytes, max) = (self.uncommitted_bytes, state.config.uncommitted_bytes_max);
+        let bytes = self.uncommitted_bytes;
+        let max = state.config.uncommitted_bytes_max;
         // Empty entries are always accepted, because one of them ends a joint configuration. So is
         // a single entry when none is pending, or a limit below the size of an entry would block
         // all writes.
@@ -230,7 +233,8 @@ impl Leader {
     /// Commits entries that are durable on a quorum (Raft §5.3, §5.4.2). The leader's copy counts
     /// like any other, once it is durable; a quorum of followers may be faster (thesis §10.2.1).
     pub(crate) fn maybe_commit(&mut self, state: &mut State) {
-        let (id, flaws) = (state.id(), state.config.flaws);
+        let id = state.id();
+        let flaws = state.config.flaws;
         let own = if flaws.has(Flaw::OwnCopyAtOnce) {
             state.log.last().index
         } else {

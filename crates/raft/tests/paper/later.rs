@@ -88,7 +88,8 @@ fn section_7_a_slow_follower_gets_a_snapshot() {
     group.tick(1, 2);
     group.stabilise();
     assert_eq!((group.commit(3), group.commit(1)), (103, 103));
-    let (one, three) = (group.peer(1).state, group.peer(3).state);
+    let one = group.peer(1).state;
+    let three = group.peer(3).state;
     assert_eq!(one, three, "the same state as on the leader");
 }
 

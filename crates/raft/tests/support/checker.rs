@@ -150,7 +150,9 @@ impl Checker {
     pub(crate) fn check_node(&mut self, peers: &BTreeMap<NodeId, Peer>, id: NodeId) {
         let peer = &peers[&id];
         let Some(node) = peer.node.as_ref() else { return };
-        let (term, commit, applied) = (node.term(), node.commit(), node.applied());
+        let term = node.term();
+        let commit = node.commit();
+        let applied = node.applied();
         let durable_term = peer.store.hard_state().term;
         let history = self.history.entry(id).or_default();
         assert!(term >= history.term, "the term of node {id} falls to {term}");
@@ -159,7 +161,9 @@ impl Checker {
         assert!(applied >= history.applied, "the applied index of node {id} falls to {applied}");
         assert!(applied <= commit, "node {id} applied {applied} above its commit {commit}");
         assert!(commit <= node.last_index(), "node {id} commits beyond its log");
-        (history.term, history.commit, history.applied) = (term, commit, applied);
+        history.term = term;
+        history.commit = commit;
+        history.applied = applied;
         history.durable_term = durable_term;
         history.truncate_kept(node);
         let led = std::mem::replace(&mut history.led, node.is_leader().then_some(term));
@@ -197,7 +201,8 @@ impl Checker {
     /// §5.4: committed entries are never lost, and a quorum has them durably when they are
     /// committed.
     fn commits(&mut self, peers: &BTreeMap<NodeId, Peer>, id: NodeId, node: &Node) {
-        let (known, commit) = (self.committed(), node.commit());
+        let known = self.committed();
+        let commit = node.commit();
         let history = &self.history[&id];
         if let Some(term) = term_at(node, history, commit)
             && let Some((old, _)) = self.committed.get(&commit)

@@ -159,7 +159,8 @@ impl Peer {
     /// Builds a snapshot of the durable state, so that the log can be compacted.
     pub(crate) fn build_snapshot(&mut self) -> Option<Snapshot> {
         self.flush();
-        let (state, members) = (self.state, self.members.clone());
+        let state = self.state;
+        let members = self.members.clone();
         self.store.build_snapshot(state.applied, members, state.encode()).ok()
     }
 

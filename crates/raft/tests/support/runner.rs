@@ -62,12 +62,14 @@ impl Runner {
             "nodes" => self.nodes(args),
             "node" => self.node(args),
             "tick" => {
-                let (number, count) = (number(args)?, position_or(args, 1)?);
+                let number = number(args)?;
+                let count = position_or(args, 1)?;
                 self.group.tick(number, count);
                 Ok(())
             }
             "pass" => {
-                let (number, count) = (number(args)?, position_or(args, 1)?);
+                let number = number(args)?;
+                let count = position_or(args, 1)?;
                 for _ in 0..count {
                     self.group.tick(number, 1);
                     self.group.stabilise();
@@ -83,7 +85,8 @@ impl Runner {
             }
             "lease" => self.lease(args),
             "transfer" => {
-                let (node, target) = (number(args)?, number(args)?);
+                let node = number(args)?;
+                let target = number(args)?;
                 Ok(self.group.peer(node).node().transfer_leadership(id(target))?)
             }
             "change" => self.change(args),
@@ -111,7 +114,8 @@ impl Runner {
                 Ok(())
             }
             "unreachable" => {
-                let (node, other) = (number(args)?, number(args)?);
+                let node = number(args)?;
+                let other = number(args)?;
                 self.group.peer(node).node().report_unreachable(id(other));
                 Ok(())
             }
@@ -144,12 +148,14 @@ impl Runner {
                 Ok(())
             }
             "sync" => {
-                let (node, count) = (number(args)?, position_or(args, usize::MAX)?);
+                let node = number(args)?;
+                let count = position_or(args, usize::MAX)?;
                 self.group.sync(node, count);
                 Ok(())
             }
             "apply" => {
-                let (node, count) = (number(args)?, position_or(args, usize::MAX)?);
+                let node = number(args)?;
+                let count = position_or(args, usize::MAX)?;
                 self.group.apply(node, count);
                 Ok(())
             }
@@ -171,7 +177,8 @@ impl Runner {
                 Ok(())
             }
             "cut" => {
-                let (from, to) = (number(args)?, number(args)?);
+                let from = number(args)?;
+                let to = number(args)?;
                 self.group.broken_links.insert((id(from), id(to)));
                 self.group.broken_links.insert((id(to), id(from)));
                 Ok(())
@@ -185,7 +192,8 @@ impl Runner {
                 Ok(())
             }
             "crash" => {
-                let (node, kept) = (number(args)?, position_or(args, 0)?);
+                let node = number(args)?;
+                let kept = position_or(args, 0)?;
                 self.group.peer(node).crash(kept);
                 self.group.network.retain(|message| message.to != id(node));
                 Ok(())
@@ -198,7 +206,8 @@ impl Runner {
                 Ok(())
             }
             "compact" => {
-                let (node, index) = (number(args)?, number(args)?);
+                let node = number(args)?;
+                let index = number(args)?;
                 Ok(self.group.peer(node).store.compact(Index(index))?)
             }
             "status" => {
@@ -327,7 +336,8 @@ impl Runner {
         args: &mut ArgumentConsumer<'_>,
         outcome: SnapshotOutcome,
     ) -> Result<(), Failure> {
-        let (node, other) = (number(args)?, number(args)?);
+        let node = number(args)?;
+        let other = number(args)?;
         self.group.peer(node).node().report_snapshot(id(other), outcome);
         Ok(())
     }
@@ -363,7 +373,9 @@ impl Runner {
 
     /// step FROM TO TERM NAME [FIELD=VALUE…]: delivers a forged message
     fn step(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
-        let (from, to, term) = (number(args)?, number(args)?, number(args)?);
+        let from = number(args)?;
+        let to = number(args)?;
+        let term = number(args)?;
         let name = word(args)?;
         let body = body(name, Term(term), args)?;
         self.group.forge(from, to, term, body);
@@ -421,8 +433,10 @@ fn body(name: &str, term: Term, args: &mut ArgumentConsumer<'_>) -> Result<Body,
         None => Ok(EntryId::ZERO),
         Some(text) => entry_id(text),
     };
-    let (last, previous) = (position("last")?, position("after")?);
-    let (matched, hint) = (position("matched")?, position("hint")?);
+    let last = position("last")?;
+    let previous = position("after")?;
+    let matched = position("matched")?;
+    let hint = position("hint")?;
     let granted = args.take_key("granted").is_some_and(|text| text == "yes");
     let commit = Index(key_or(args, "commit", 0)?);
     let index = Index(key_or(args, "index", 0)?);
@@ -506,7 +520,8 @@ fn numbers(text: &str) -> Result<Vec<u64>, Failure> {
 /// Parses `7`, or `1.7`, as printed.
 fn round(text: &str) -> Result<Round, Failure> {
     let (handovers, number) = text.split_once('.').unwrap_or(("0", text));
-    let (handovers, number): (u64, u64) = (handovers.parse()?, number.parse()?);
+    let handovers: u64 = handovers.parse()?;
+    let number: u64 = number.parse()?;
     Ok(Round((handovers << 32) + number))
 }
 

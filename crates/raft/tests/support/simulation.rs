@@ -375,7 +375,8 @@ impl Simulation {
             self.trace(|| format!("{}{lost}", print::message(&message)));
             // Some messages are so late that another leader may have been elected meanwhile.
             let is_late = !self.has_faults_stopped && self.rng.percent(3);
-            let (from, to) = (message.from, message.to);
+            let from = message.from;
+            let to = message.to;
             let is_slow = self.slow.contains(&from) || self.slow.contains(&to);
             let delay = self.rng.below(match is_late {
                 true => 30 * TICK,
@@ -419,7 +420,8 @@ impl Simulation {
         self.send(node, messages);
         self.with(node, |_| ());
         if !self.peers[&node].writes.is_empty() {
-            let (delay, start) = (self.rng.below(self.disk), self.starts[&node]);
+            let delay = self.rng.below(self.disk);
+            let start = self.starts[&node];
             self.after(delay, Event::Sync(node, start));
         }
     }
@@ -443,7 +445,8 @@ impl Simulation {
             self.checker.check_node(&self.peers, node);
         }
         self.with(node, |_| ());
-        let (delay, start) = (self.rng.below(50), self.starts[&node]);
+        let delay = self.rng.below(50);
+        let start = self.starts[&node];
         self.after(delay, Event::Apply(node, start));
     }
 
@@ -568,7 +571,8 @@ impl Simulation {
         self.broken_links.clear();
         self.slow.clear();
         self.delayed_inbound.clear();
-        (self.delay, self.disk) = (20, 20);
+        self.delay = 20;
+        self.disk = 20;
         let all: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in all {
             self.restart(node);

@@ -62,7 +62,9 @@ impl Table {
         };
         let count: u64 = seeds.parse()?;
         let mut lines = Vec::new();
-        let (mut joint, mut learners, mut learners_next) = (0, 0, 0);
+        let mut joint = 0;
+        let mut learners = 0;
+        let mut learners_next = 0;
         for members in (1..=count).map(drawn) {
             joint += u64::from(members.is_joint());
             learners += u64::from(!members.learners().is_empty());
@@ -70,7 +72,8 @@ impl Table {
             for to in members.members() {
                 if let Some(found) = restored(&members, to)?.iter().find(|found| **found != members)
                 {
-                    let (sent, found) = (print::members(&members), print::members(found));
+                    let sent = print::members(&members);
+                    let found = print::members(found);
                     lines.push(format!("{to} has {found} of {sent}"));
                     break;
                 }
@@ -133,7 +136,8 @@ fn ids(text: &str) -> Result<Vec<NodeId>, Failure> {
 /// Returns random voters and learners, in most cases in a joint configuration.
 fn drawn(seed: u64) -> Membership {
     let mut rng = SeededRng::seeded(seed);
-    let (mut voters, mut learners) = (vec![id(1 + rng.below(DRAWN))], Vec::new());
+    let mut voters = vec![id(1 + rng.below(DRAWN))];
+    let mut learners = Vec::new();
     for node in (1..=DRAWN).map(id) {
         match rng.below(3) {
             0 => voters.push(node),

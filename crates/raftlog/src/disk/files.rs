@@ -85,7 +85,8 @@ impl FileDisk {
             (Ok(()), Err(error)) if is_forbidden(&error) => None,
             (_, Err(error)) => return Err(with_path("lock", path, error)),
         };
-        let (path, counters) = (path.to_owned(), AtomicCounters::default());
+        let path = path.to_owned();
+        let counters = AtomicCounters::default();
         let directory = LockedDirectory { path, handle, _lock: lock, options, counters };
         Ok(Self { directory: Arc::new(directory), is_read_only: false })
     }
@@ -123,7 +124,8 @@ impl Disk for FileDisk {
     }
 
     fn rename(&self, from: &FileName, to: &FileName) -> io::Result<()> {
-        let (from, to) = (self.path_of(from), self.path_of(to));
+        let from = self.path_of(from);
+        let to = self.path_of(to);
         std::fs::rename(&from, to).map_err(|error| with_path("rename", &from, error))
     }
 
@@ -374,8 +376,10 @@ mod tests {
     #[test]
     fn blocks_reserved_for_root_are_not_counted() {
         let mut system = statvfs(".").expect("a file system");
-        (system.f_frsize, system.f_blocks) = (4_096, 100);
-        (system.f_bfree, system.f_bavail) = (70, 30);
+        system.f_frsize = 4_096;
+        system.f_blocks = 100;
+        system.f_bfree = 70;
+        system.f_bavail = 30;
         let space = Space::of(&system);
         assert_eq!(space, Space { total: 60 * 4_096, free: 30 * 4_096 });
     }

@@ -201,13 +201,15 @@ impl MemoryDisk {
     /// Limits the total size of all files. Operations beyond it fail with `StorageFull`.
     pub fn set_capacity(&self, bytes: u64) {
         let mut state = self.lock();
-        (state.capacity, state.full) = (Some(bytes), FullReason::Disk);
+        state.capacity = Some(bytes);
+        state.full = FullReason::Disk;
     }
 
     /// Limits the total size by a quota. Operations beyond it fail with `QuotaExceeded`.
     pub fn set_quota(&self, bytes: u64) {
         let mut state = self.lock();
-        (state.capacity, state.full) = (Some(bytes), FullReason::Quota);
+        state.capacity = Some(bytes);
+        state.full = FullReason::Quota;
     }
 
     /// Flips a bit of a file on the disk, in the current and in all recoverable contents.

@@ -35,7 +35,8 @@ impl Peer {
         let opened = open(&disk);
         let region = opened.log.region(region(7));
         let membership = Membership::default();
-        let (applied, compacted) = (Index::ZERO, Index::ZERO);
+        let applied = Index::ZERO;
+        let compacted = Index::ZERO;
         Self { disk, after_write, opened, region, membership, applied, compacted }
     }
 
@@ -63,7 +64,8 @@ impl Peer {
 
 impl LogStore for Peer {
     fn initial_state(&self) -> Result<InitialState, LogError> {
-        let (hard_state, membership) = (self.region.hard_state(), self.membership.clone());
+        let hard_state = self.region.hard_state();
+        let membership = self.membership.clone();
         Ok(InitialState { hard_state, membership, applied: self.applied })
     }
 
@@ -103,7 +105,8 @@ impl Subject for Peer {
     }
 
     fn apply(&mut self, applied: Index, membership: Membership) {
-        (self.applied, self.membership) = (applied, membership);
+        self.applied = applied;
+        self.membership = membership;
     }
 
     fn compact(&mut self, index: Index) {
@@ -113,7 +116,8 @@ impl Subject for Peer {
     }
 
     fn install(&mut self, snapshot: Snapshot) {
-        (self.applied, self.membership) = (snapshot.last.index, snapshot.membership);
+        self.applied = snapshot.last.index;
+        self.membership = snapshot.membership;
         self.compacted = snapshot.last.index;
         self.write(|batch| batch.reset(region(7), snapshot.last));
     }

@@ -283,9 +283,11 @@ fn difference(log: &Log, state: &State, is_fresh: bool) -> Option<String> {
         let id = region(number);
         let found = log.region(id);
         let expected = state.regions.get(&id).cloned().unwrap_or_default();
-        let (start, last) = (found.start(), found.last());
+        let start = found.start();
+        let last = found.last();
         if found.hard_state() != expected.hard_state || last != expected.last() {
-            let (is, should) = (found.hard_state(), expected.hard_state);
+            let is = found.hard_state();
+            let should = expected.hard_state;
             let should_end = expected.last();
             return Some(format!("region {id}: {is:?} {last}, not {should:?} {should_end}"));
         }

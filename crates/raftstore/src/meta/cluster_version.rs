@@ -76,9 +76,11 @@ mod tests {
 
     #[test]
     fn the_version_survives_a_crash_never_falls_and_changes_the_format_last() {
-        let (cluster, store) = (ClusterId::new(7).unwrap(), StoreId::new(1).unwrap());
+        let cluster = ClusterId::new(7).unwrap();
+        let store = StoreId::new(1).unwrap();
         let ident = StoreIdent { cluster, store, api: ApiVersion::V1 };
-        let (mut engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+        let mut engine = MemoryEngine::new();
+        let mut batch = WriteBatch::new();
         save_ident(&ident, &mut batch);
         engine.write(&batch).unwrap();
         engine.flush().unwrap();
@@ -94,7 +96,8 @@ mod tests {
 
     #[test]
     fn the_directory_of_a_later_version_is_refused_by_its_number() {
-        let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+        let engine = MemoryEngine::new();
+        let mut batch = WriteBatch::new();
         batch.put(Cf::Local, VERSION_KEY, &[FORMAT, 0, 0, 0, 99]);
         engine.write(&batch).unwrap();
         let error = load_cluster_version(&*engine.snapshot()).unwrap_err().to_string();

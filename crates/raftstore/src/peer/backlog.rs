@@ -82,7 +82,8 @@ impl PeerFsm {
             self.maybe_compact_log(log, options);
         }
         if is_due || self.drops_appends {
-            let (applied, commit) = (self.hot.state.applied.index, self.node.commit());
+            let applied = self.hot.state.applied.index;
+            let commit = self.node.commit();
             self.drops_appends = self.is_too_far_behind(applied, commit, log, options);
         }
         self.node.has_entries_in_flight()
@@ -106,7 +107,8 @@ impl PeerFsm {
     /// followers behind that get a snapshot. So do followers that have been away for long. A store
     /// that restarts is back sooner, and would otherwise need a snapshot of each region.
     fn maybe_compact_log(&mut self, log: &Log, options: &Options) {
-        let (truncated, applied) = (self.hot.state.truncated.index, self.hot.state.applied.index);
+        let truncated = self.hot.state.truncated.index;
+        let applied = self.hot.state.applied.index;
         let status = self.node.status();
         let slowest = status
             .progress

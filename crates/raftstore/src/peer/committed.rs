@@ -53,8 +53,8 @@ impl PeerFsm {
             self.apply(held.drain(..plain).collect(), out);
         } else if let Some(entry) = held.pop_front_if(|entry| entry.index == next) {
             self.hot.ingest = IngestPhase::Running;
-            let (region, state) =
-                (self.region, ApplyState { applied: entry.id(), ..self.hot.state });
+            let region = self.region;
+            let state = ApplyState { applied: entry.id(), ..self.hot.state };
             out.apply.push(ApplyMsg::Pause(region));
             out.tasks.push(BackgroundTask::Ingest { region, entry, state });
         }
@@ -67,7 +67,8 @@ impl PeerFsm {
 
     /// Drops the held entries, because the data is about to be replaced or deleted.
     pub(super) fn drop_held_entries(&mut self) {
-        (self.hot.ingest, self.held_entries) = (IngestPhase::Idle, Default::default());
+        self.hot.ingest = IngestPhase::Idle;
+        self.held_entries = Default::default();
     }
 
     /// Handles the end of an ingestion, unless a snapshot has overtaken it.
@@ -84,7 +85,8 @@ impl PeerFsm {
         for completion in self.hot.proposals.take(state.applied) {
             completion.complete(Ok(()));
         }
-        let (region, changes) = (self.region, Vec::new());
+        let region = self.region;
+        let changes = Vec::new();
         self.on_applied(ApplyResult::Entries { region, state, changes, written }, options, out);
     }
 

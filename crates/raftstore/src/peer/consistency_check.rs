@@ -56,7 +56,8 @@ impl PeerFsm {
         options: &Options,
         out: &mut Outbox,
     ) {
-        let (region, expiry_filter) = (self.region, options.expiry_filter);
+        let region = self.region;
+        let expiry_filter = options.expiry_filter;
         self.split.size.on_scan_start();
         out.tasks.push(BackgroundTask::ComputeDigest { region, entry_view, expiry_filter });
     }

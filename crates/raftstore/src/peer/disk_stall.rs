@@ -31,14 +31,16 @@ pub(super) struct DiskStallDetector {
 impl PeerFsm {
     /// Returns how many entries of a leader wait for its disk, and how many for a quorum.
     pub(crate) fn waiting_entries(&self) -> Option<(u64, u64)> {
-        let (node, last) = (&self.node, self.node.last_index());
+        let node = &self.node;
+        let last = self.node.last_index();
         node.is_leader().then(|| (last.since(node.durable()), last.since(node.commit())))
     }
 
     /// Starts a leader transfer if an entry has waited for the local disk for `patience`, and much
     /// longer than for the followers. Returns true if it did. Called with every tick.
     pub(crate) fn resign_if_disk_stalls(&mut self, patience: Duration) -> bool {
-        let (stall, now) = (&mut self.disk_stall, self.clock.nominal);
+        let stall = &mut self.disk_stall;
+        let now = self.clock.nominal;
         if !self.node.is_leader() || self.node.durable() >= self.node.last_index() {
             *stall = DiskStallDetector::default();
             return false;

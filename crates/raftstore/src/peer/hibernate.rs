@@ -159,7 +159,8 @@ impl PeerFsm {
     /// no peer to wake.
     pub(crate) fn announce_hibernation(&self, out: &mut Outbox) {
         let Some(record) = self.record.as_ref().filter(|_| self.node.is_leader()) else { return };
-        let (status, last) = (self.node.status(), self.hot.state.applied);
+        let status = self.node.status();
+        let last = self.hot.state.applied;
         let term = status.hard_state.term;
         let envelope = |to: &ProgressStatus| {
             let body = Body::Heartbeat { commit: Index::ZERO, round: Round::ZERO };
@@ -169,8 +170,10 @@ impl PeerFsm {
             } else {
                 (Some(Box::new(record.region.range.clone())), Content::Raft(question))
             };
-            let (region, from, to, epoch) =
-                (self.region, self.peer, self.peer_by_node_id(to.id)?, self.epoch());
+            let region = self.region;
+            let from = self.peer;
+            let to = self.peer_by_node_id(to.id)?;
+            let epoch = self.epoch();
             Some((to.store, Envelope { region, from, to, epoch, range, content }))
         };
         let others = status.progress.iter().filter(|to| to.id != status.id);

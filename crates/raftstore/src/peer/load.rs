@@ -88,7 +88,8 @@ impl PeerFsm {
         else {
             return;
         };
-        let (region_id, keys_per_s) = (self.region.get(), self.load_tracker.load.keys());
+        let region_id = self.region.get();
+        let keys_per_s = self.load_tracker.load.keys();
         tracing::info!(region_id, keys_per_s, "splitting a busy region");
         self.start_split(vec![split_key], None);
     }

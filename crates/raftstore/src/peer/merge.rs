@@ -84,13 +84,15 @@ impl PeerFsm {
 
     /// Takes the next step of a merge, at the end of an iteration.
     pub(super) fn advance_merge(&mut self, out: &mut Outbox) {
-        let (now, own) = (self.clock.ticks, self.peer.id);
+        let now = self.clock.ticks;
+        let own = self.peer.id;
         let Some((record, merge_progress)) = self.merge_progress() else { return };
         if now < merge_progress.next_message_at {
             return;
         }
-        let (merge_id, since, done) =
-            (merge_progress.merge_id, merge_progress.since, merge_progress.done.clone());
+        let merge_id = merge_progress.merge_id;
+        let since = merge_progress.since;
+        let done = merge_progress.done.clone();
         let is_done = |peer: &Peer| done.contains(&peer.id);
         let is_all = record.region.peers.iter().all(is_done);
         if !self.node.is_leader() {

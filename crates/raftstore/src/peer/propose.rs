@@ -83,7 +83,8 @@ impl PeerFsm {
         let mut pending_writes = std::mem::take(&mut self.hot.pending_writes);
         let mut writes = pending_writes.drain(..).peekable();
         while let Some(first) = writes.next() {
-            let (version, mut has_async_commit) = (first.version, first.min_commit_ts.is_some());
+            let version = first.version;
+            let mut has_async_commit = first.min_commit_ts.is_some();
             let (batch, completion) = first.into_parts();
             let mut entry = WriteEntryBuilder::new(version, batch);
             let mut completions = smallvec![completion];
@@ -240,7 +241,8 @@ impl PeerFsm {
         let mut others = status.progress.iter().filter(|progress| progress.id != status.id);
         match others.find(|progress| !progress.is_active) {
             Some(silent) => {
-                let (region, peer) = (self.region, silent.id);
+                let region = self.region;
+                let peer = silent.id;
                 Err(RegionError::Other(format!("peer {peer} of region {region} is not active")))
             }
             None => Ok(()),

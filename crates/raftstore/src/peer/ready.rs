@@ -101,7 +101,8 @@ impl PeerFsm {
         // The snapshot may have other keys than the range that readers see until it is installed.
         self.read_delegate.invalidate();
         self.reset_safe_ts();
-        let (gc_watermark, flaws) = (self.gc_watermark.clone(), self.flaws);
+        let gc_watermark = self.gc_watermark.clone();
+        let flaws = self.flaws;
         // The apply loop would otherwise save the old apply state over that of the snapshot.
         out.apply.push(ApplyMsg::Remove(self.region));
         out.tasks.push(BackgroundTask::InstallSnapshot {
@@ -117,7 +118,9 @@ impl PeerFsm {
     pub(super) fn add_log_write(&mut self, write: LogWrite, out: &mut Outbox) {
         out.log.add(self.region, &write);
         let follower_bytes = if self.node.is_leader() { 0 } else { write.entries.size() };
-        let (region, peer, receipt) = (self.region, self.peer, write.synced());
+        let region = self.region;
+        let peer = self.peer;
+        let receipt = write.synced();
         if self.flaws.has(StoreFlaw::AcknowledgeBeforeSync) {
             return self.on_synced(receipt, out);
         }

@@ -132,7 +132,9 @@ impl PeerFsm {
         }
         self.removals.is_saving = true;
         out.log.save_hard_state(self.region, hard_state);
-        let (region, peer, commit) = (self.region, self.peer, hard_state.commit);
+        let region = self.region;
+        let peer = self.peer;
+        let commit = hard_state.commit;
         out.after_sync.push(AfterSync::Commit { region, peer, commit });
     }
 

@@ -161,6 +161,7 @@ impl PeerFsm {
     /// reads of them.
     pub(super) fn reset_safe_ts(&mut self) {
         self.read_delegate.reset_safe_ts();
-        (self.safe_ts.serving_since, self.safe_ts.timestamp_term) = (None, None);
+        self.safe_ts.serving_since = None;
+        self.safe_ts.timestamp_term = None;
     }
 }

@@ -63,7 +63,8 @@ impl SizeEstimate {
     /// Applies the result of the scan.
     pub(super) fn on_scan_end(&mut self, found: Size) {
         if let Some(written_before_scan) = self.written_before_scan.take() {
-            (self.measured, self.written) = (Some(found), self.written.minus(written_before_scan));
+            self.measured = Some(found);
+            self.written = self.written.minus(written_before_scan);
         }
     }
 
@@ -80,7 +81,8 @@ impl SizeEstimate {
         }
         // The tables have all but the most recent writes. A larger count must contain overwrites.
         let written = Some(self.written).filter(|it| it.bytes <= FLUSH_LOG_BYTES);
-        let (tables, written) = (tables(), written.unwrap_or_default());
+        let tables = tables();
+        let written = written.unwrap_or_default();
         self.set_measured(Size {
             bytes: tables.bytes.max(written.bytes),
             keys: tables.keys.max(written.keys),
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn overwrites_rarely_cause_a_scan_and_growth_always_does() {
-        let (mut estimate, large) = (SizeEstimate::default(), size(1 << 28, 100));
+        let mut estimate = SizeEstimate::default();
+        let large = size(1 << 28, 100);
         estimate.estimate_from_tables(|| large);
         estimate.on_written(large);
         assert_eq!((0..32).filter(|_| !estimate.discount_overwrites(large)).count(), 2);

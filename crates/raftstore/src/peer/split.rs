@@ -167,7 +167,8 @@ impl PeerFsm {
             return;
         }
         let record = self.record.clone().filter(|_| self.node.is_leader());
-        let (now, not_leader) = (self.clock.ticks, self.not_leader());
+        let now = self.clock.ticks;
+        let not_leader = self.not_leader();
         let pending = self.split.pending.as_mut().expect("checked above");
         let failure = match (&mut pending.outcome, record) {
             (SplitOutcome::Applied, _) => return,
@@ -262,8 +263,8 @@ impl PeerFsm {
             return;
         }
         let SplitState { size, is_checking, .. } = &mut self.split;
-        let (bounds, has_settled) =
-            (options.region_bounds, self.clock.hibernated_ticks >= FLUSHED_AFTER_TICKS);
+        let bounds = options.region_bounds;
+        let has_settled = self.clock.hibernated_ticks >= FLUSHED_AFTER_TICKS;
         if !size.is_unmeasured() && !has_settled && !bounds.is_exceeded(size.current()) {
             // The usual case: avoids a cache miss on the region record.
             return;

@@ -68,7 +68,8 @@ impl LogStore for PeerStorage {
     }
 
     fn last(&self) -> EntryId {
-        let (last, truncated) = (self.log.last(), self.truncated());
+        let last = self.log.last();
+        let truncated = self.truncated();
         if last.index > truncated.index { last } else { truncated }
     }
 

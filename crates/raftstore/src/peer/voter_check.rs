@@ -39,7 +39,8 @@ impl PeerFsm {
         let Some(round) = self.node.request_heartbeat() else {
             return refuse(request, self.not_leader());
         };
-        let (term, since) = (self.node.term(), self.clock.ticks);
+        let term = self.node.term();
+        let since = self.clock.ticks;
         self.voter_check = Some(Box::new(VoterCheck { request, voters, term, round, since }));
     }
 

@@ -252,7 +252,8 @@ impl LoopWorkers {
         let mut state = self.lock();
         state.syncs -= 1;
         state.sync_time = now.since(began);
-        (state.has_messages, state.is_notified) = (true, true);
+        state.has_messages = true;
+        state.is_notified = true;
     }
 
     /// Stops all threads after a fatal failure.
@@ -284,7 +285,8 @@ fn unlock_and_notify(state: MutexGuard<'_, WorkerState>, wakeup: &Condvar) {
 impl WorkerState {
     fn begin_iteration(&mut self) {
         self.in_iteration = true;
-        (self.has_messages, self.is_notified) = (false, false);
+        self.has_messages = false;
+        self.is_notified = false;
     }
 
     fn is_write_due(&self) -> bool {

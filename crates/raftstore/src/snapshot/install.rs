@@ -141,7 +141,8 @@ fn delete_existing(
     ranges: &[(Cf, KeyRange)],
     budget: usize,
 ) -> Result<Option<WriteBatch>, EngineError> {
-    let (mut batch, mut value_bytes) = (WriteBatch::new(), 0);
+    let mut batch = WriteBatch::new();
+    let mut value_bytes = 0;
     for (cf, range) in ranges {
         let mut keys = view.iter(*cf, range, Order::Forward);
         while let Some((key, value_len)) = keys.next_key()? {

@@ -236,7 +236,8 @@ impl SnapshotReceiver {
         now: Moment,
     ) -> Result<Option<ReceivedSnapshot>, ReceiveError> {
         let chunk = Chunk::decode(bytes)?;
-        let (id, expected) = (self.meta.id, self.count.chunks());
+        let id = self.meta.id;
+        let expected = self.count.chunks();
         if chunk.id() != id {
             return Err(ReceiveError::WrongSnapshot { expected: id, found: chunk.id() });
         }

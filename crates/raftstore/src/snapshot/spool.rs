@@ -70,7 +70,8 @@ impl SnapshotSpool {
         let Some(chunk) = self.build()? else { return Ok(false) };
         if let Err(error) = self.append(chunk.encoded()) {
             tracing::info!(id = %chunk.id(), %error, "sending a snapshot without spooling it");
-            (self.unwritten, self.may_spool) = (Some(chunk), false);
+            self.unwritten = Some(chunk);
+            self.may_spool = false;
         }
         Ok(self.may_spool)
     }
@@ -81,7 +82,8 @@ impl SnapshotSpool {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let (end, space) = (self.write_offset + bytes.len() as u64, self.disk.space()?);
+        let end = self.write_offset + bytes.len() as u64;
+        let space = self.disk.space()?;
         if end > SNAPSHOT_SPOOL_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }

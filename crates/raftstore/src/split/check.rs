@@ -53,7 +53,8 @@ pub fn find_split_keys(
     boundary: fn(&Bytes) -> Bytes,
 ) -> Result<SplitCheckResult, EngineError> {
     let mut pairs = FamilyMergeIter::new(view, range)?;
-    let (mut total, mut piece) = (Size::default(), Size::default());
+    let mut total = Size::default();
+    let mut piece = Size::default();
     let mut split_keys: Vec<Bytes> = Vec::new();
     let mut last = range.start().clone();
     while let Some((key, len)) = pairs.next()? {
@@ -65,7 +66,8 @@ pub fn find_split_keys(
             piece = Size::default();
         }
         let pair = Size { bytes: len as u64, keys: 1 };
-        (total, piece) = (total.plus(pair), piece.plus(pair));
+        total = total.plus(pair);
+        piece = piece.plus(pair);
         last = belongs_to;
     }
     // The last part joins the one before it if both fit into a region.

@@ -158,14 +158,18 @@ impl StoreLoop {
     /// if the loop was too late to receive the leaders' messages.
     pub(super) fn tick(&mut self, nominal: Moment, counts_for_election: bool) {
         let mut idle = std::mem::take(&mut self.hibernation.idle);
-        let (mut elections, elections_max) =
-            (self.hibernation.elections, self.hibernation.elections_max());
-        let (mut open, mut leaderless, mut unsynced, mut uncommitted) = (0, 0, 0, 0);
+        let mut elections = self.hibernation.elections;
+        let elections_max = self.hibernation.elections_max();
+        let mut open = 0;
+        let mut leaderless = 0;
+        let mut unsynced = 0;
+        let mut uncommitted = 0;
         let share = self.options.entry_memory_max / std::mem::take(&mut self.busy_peers).max(1);
         self.hibernation.for_each_awake(&mut self.peers, |region, peer| {
             // Open elections continue. New ones start in the order of region ids, which is the same
             // on all stores.
-            let (has_begun, had_leader) = (peer.is_electing(), peer.knows_leader());
+            let has_begun = peer.is_electing();
+            let had_leader = peer.knows_leader();
             let may_begin = has_begun || elections < elections_max;
             let stale_peer = peer.tick(nominal, counts_for_election && may_begin, &self.options);
             if had_leader && !peer.knows_leader() {
@@ -201,7 +205,8 @@ impl StoreLoop {
             peer.mark_dirty(&mut self.dirty);
         });
         self.hibernation.idle = idle;
-        (self.hibernation.elections, self.hibernation.leaderless) = (open, leaderless);
+        self.hibernation.elections = open;
+        self.hibernation.leaderless = leaderless;
         self.check_excluded(self.hibernation.ticks);
         self.hibernation.ticks += 1;
         self.last_tick = nominal;
@@ -215,7 +220,8 @@ impl StoreLoop {
     /// additional peers, and takes no silence into account during which it did not receive
     /// messages.
     pub(super) fn end_ticks(&mut self, count: u32) {
-        let (ticks, missed) = (self.hibernation.ticks, u64::from(count.saturating_sub(1)));
+        let ticks = self.hibernation.ticks;
+        let missed = u64::from(count.saturating_sub(1));
         for heard in self.hibernation.last_heard.values_mut() {
             *heard = (*heard + missed).min(ticks);
         }
@@ -261,7 +267,8 @@ impl StoreLoop {
         if let Some(peer) = self.peers.get_mut(&region) {
             peer.set_awake(false);
         }
-        let (wake_order, hibernation) = (self.wake_order(region), &mut self.hibernation);
+        let wake_order = self.wake_order(region);
+        let hibernation = &mut self.hibernation;
         hibernation.awake.remove(&region);
         for store in &watches {
             hibernation.last_heard.entry(*store).or_insert(hibernation.ticks);
@@ -276,7 +283,8 @@ impl StoreLoop {
 
     /// Spreads the checks of regions that hibernated together.
     fn schedule_check(&mut self, region: RegionId) {
-        let (hibernation, half) = (&mut self.hibernation, (self.options.report_ticks / 2).max(1));
+        let hibernation = &mut self.hibernation;
+        let half = (self.options.report_ticks / 2).max(1);
         hibernation
             .checks_due
             .entry(hibernation.ticks + half + region.get() % half)
@@ -321,7 +329,8 @@ impl StoreLoop {
     /// Wakes regions that watch a store which has been silent for an election timeout.
     fn wake_watchers(&mut self) {
         let timeout_ticks = u64::from(self.options.election_ticks);
-        let (mut woken, count) = (Vec::new(), self.hibernation.election_budget());
+        let mut woken = Vec::new();
+        let count = self.hibernation.election_budget();
         if self.options.flaws.has(StoreFlaw::DeadStoreIgnored) {
             return;
         }
@@ -391,7 +400,8 @@ impl StoreLoop {
         }
         // The first entry is committed everywhere, so this reveals no commit index.
         let body = Body::Heartbeat { commit: Index(1), round: Round::ZERO };
-        let (from, to) = (node_id(envelope.from.id), node_id(envelope.to.id));
+        let from = node_id(envelope.from.id);
+        let to = node_id(envelope.to.id);
         let content = Content::Raft(Message { from, to, term, body });
         self.handle(StoreMsg::Envelope(Envelope { content, ..envelope.clone() }), now);
     }

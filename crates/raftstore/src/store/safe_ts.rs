@@ -77,7 +77,8 @@ impl StoreLoop {
             let region = safe_ts.region;
             let Some(peer) = self.peers.get_mut(&region) else { continue };
             peer.on_safe_ts(safe_ts);
-            let (from, epoch) = (peer.peer(), peer.epoch());
+            let from = peer.peer();
+            let epoch = peer.epoch();
             let Some(record) = peer.record() else { continue };
             for to in record.region.peers.iter().filter(|to| to.store != self.id) {
                 let first = || {

@@ -15,7 +15,8 @@ use crate::limits::{DISK_STALL_FACTOR, OUTLIER_SCORE};
 impl StoreLoop {
     /// Scores the counts of a tick, and reports the store as an outlier if that is due.
     pub(super) fn compare_disks(&mut self, unsynced: u64, uncommitted: u64) {
-        let (detector, now) = (self.log.slow_store(), self.last_tick);
+        let detector = self.log.slow_store();
+        let now = self.last_tick;
         let is_waiting = unsynced > 0 && detector.latest_wait(now) >= OUTLIER_SYNC_MIN;
         let is_behind = unsynced >= uncommitted * u64::from(DISK_STALL_FACTOR);
         // The score rises if the disk is behind at a third of all ticks, since a throttled one is

@@ -19,14 +19,17 @@ fn node(id: u64) -> NodeId {
 }
 
 fn peer(id: u64, store: u64) -> Peer {
-    let (id, store) = (PeerId::new(id).unwrap(), StoreId::new(store).unwrap());
+    let id = PeerId::new(id).unwrap();
+    let store = StoreId::new(store).unwrap();
     Peer { id, store, role: PeerRole::Voter }
 }
 
 /// Creates an envelope from peer `region * 10 + 1` on store 1 to peer `region * 10 + 2` on store 2.
 fn envelope(region: u64, body: Body) -> Envelope {
-    let (from, to) = (peer(region * 10 + 1, 1), peer(region * 10 + 2, 2));
-    let (from_node, to_node) = (node(from.id.get()), node(to.id.get()));
+    let from = peer(region * 10 + 1, 1);
+    let to = peer(region * 10 + 2, 2);
+    let from_node = node(from.id.get());
+    let to_node = node(to.id.get());
     Envelope {
         region: RegionId::new(region).unwrap(),
         from,
@@ -108,7 +111,8 @@ fn snapshots() -> impl Strategy<Value = Snapshot> {
     (entry_ids(), vec(any::<u8>(), 0..40), any::<bool>()).prop_map(|(last, data, is_joint)| {
         let parts = |ids: &[u64]| ids.iter().map(|&id| node(id)).collect::<Vec<_>>();
         let membership = if is_joint {
-            let (new, old) = (parts(&[1, 2, 900]), parts(&[1, 2, 3]));
+            let new = parts(&[1, 2, 900]);
+            let old = parts(&[1, 2, 3]);
             let leave = Leave::OnRequest;
             Membership::from_parts(new, old, parts(&[4]), parts(&[3]), leave).unwrap()
         } else {
@@ -176,11 +180,13 @@ fn envelopes() -> impl Strategy<Value = Envelope> {
                 None => Content::Removed,
                 Some((nodes, term, body)) => {
                     let (from, to) = nodes.unwrap_or((from.id.get(), to.id.get()));
-                    let (from, to) = (node(from), node(to));
+                    let from = node(from);
+                    let to = node(to);
                     Content::Raft(Message { from, to, term: Term(term), body })
                 }
             };
-            let (region, epoch) = (RegionId::new(region).unwrap(), Epoch { conf_ver, version });
+            let region = RegionId::new(region).unwrap();
+            let epoch = Epoch { conf_ver, version };
             Envelope { region, from, to, epoch, range, content }
         },
     )
@@ -256,7 +262,8 @@ proptest! {
 /// Covers OPT-msg-batch-wire.
 #[test]
 fn frames_keep_the_order_and_the_size_limit() {
-    let (small, large) = (Bytes::from(vec![1; 400]), Bytes::from(vec![2; 5_000]));
+    let small = Bytes::from(vec![1; 400]);
+    let large = Bytes::from(vec![2; 5_000]);
     let mut envelopes: Vec<_> = (1..=10).map(|region| append(region, &small)).collect();
     envelopes.insert(5, append(5, &large));
     let frames = encode_frames(&envelopes, 1_000);

@@ -82,9 +82,11 @@ fn under_changing_leaders_every_proposal_gets_its_true_outcome() {
     let mut answers: BTreeMap<usize, Answer> = BTreeMap::new();
     for tick in 0..500 {
         if tick % 4 == 0 {
-            let (from, to) = (1 + tick / 4 % 3, 1 + (tick / 4 + 1) % 3);
+            let from = 1 + tick / 4 % 3;
+            let to = 1 + (tick / 4 + 1) % 3;
             let command = AdminCommand::TransferLeader(peer(to));
-            let (router, epoch) = (cluster.router(from), Epoch::FIRST);
+            let router = cluster.router(from);
+            let epoch = Epoch::FIRST;
             // Refused on a follower.
             let _ = cluster.poll(router.admin(region_id(REGION), epoch, command));
         }
@@ -100,8 +102,8 @@ fn under_changing_leaders_every_proposal_gets_its_true_outcome() {
             let believes = |store: &u64| cluster.peer_info(*store).is_leader();
             let believers: Vec<_> = (1..=3).filter(believes).collect();
             let store = believers.get(number % believers.len().max(1)).copied().unwrap_or(1);
-            let (term, batch) =
-                (cluster.peer_info(store).term, put_batch(&format!("k{number}"), b"v"));
+            let term = cluster.peer_info(store).term;
+            let batch = put_batch(&format!("k{number}"), b"v");
             answers.insert(number, propose(&cluster, store, term, batch, Box::new(held.clone())));
         }
         cluster.tick(1);
@@ -110,7 +112,9 @@ fn under_changing_leaders_every_proposal_gets_its_true_outcome() {
     cluster.tick(30);
     cluster.elect(1);
     cluster.tick(10);
-    let (mut done, mut refused, mut unknown) = (0, 0, 0);
+    let mut done = 0;
+    let mut refused = 0;
+    let mut unknown = 0;
     for (number, answer) in &mut answers {
         let stored =
             [1, 2, 3].map(|store| cluster.stored_value(store, &format!("k{number}")).is_some());

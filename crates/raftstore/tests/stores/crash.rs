@@ -255,8 +255,8 @@ impl StoreLifecycle {
     /// Sends a command to the leader, if there is one, without waiting for long.
     fn ask(&mut self, command: &AdminCommand) {
         let Some(leader) = self.cluster.leader() else { return };
-        let (router, epoch) =
-            (self.cluster.router(leader), self.cluster.peer_info(leader).region.epoch);
+        let router = self.cluster.router(leader);
+        let epoch = self.cluster.peer_info(leader).region.epoch;
         let _ = self.cluster.poll(router.admin(region_id(REGION), epoch, command.clone()));
     }
 

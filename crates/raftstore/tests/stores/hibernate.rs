@@ -40,7 +40,8 @@ fn sent(cluster: &mut TestCluster, ticks: u32) -> usize {
 
 #[test]
 fn many_idle_regions_cost_as_many_messages_as_one() {
-    let (mut one, mut many) = (hibernating(1), hibernating(5));
+    let mut one = hibernating(1);
+    let mut many = hibernating(5);
     // Every other tick, each store sends a heartbeat to the stores with which it shares leaders or
     // followers.
     assert_eq!(sent(&mut one, 40), 4 * 20);

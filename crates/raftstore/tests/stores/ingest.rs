@@ -25,7 +25,8 @@ fn an_import_is_ingested_by_each_replica_and_survives_a_crash() {
         batch.put(Cf::Value, &[key], &vec![7; INGEST_BYTES_MIN / INGEST_PAIRS_MIN]);
     }
     batch.put(Cf::Value, &[5], b"last");
-    let (replica, term) = (cluster.any_replica(1), cluster.peer_info(1).term);
+    let replica = cluster.any_replica(1);
+    let term = cluster.peer_info(1).term;
     cluster.run(replica.propose(term, batch, Box::new(()))).unwrap();
     cluster.tick(2);
     assert!(matches!(cluster.take_next_task(3), BackgroundTask::Ingest { .. }));

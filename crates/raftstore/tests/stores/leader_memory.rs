@@ -105,7 +105,8 @@ fn an_early_write_is_answered_when_the_leader_has_it() {
     assert_eq!(cluster.poll(write()), Some(Ok(())));
     assert_eq!(cluster.stored_value(1, "k"), None);
 
-    let (router, region) = (cluster.router(1), replica.region().clone());
+    let router = cluster.router(1);
+    let region = replica.region().clone();
     let mut cut = Box::pin(router.split(region.id, region.epoch.version, vec!["b".into()]));
     assert!(cluster.poll(&mut cut).is_none());
     let mut late = Box::pin(write());

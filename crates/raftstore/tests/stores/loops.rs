@@ -161,7 +161,8 @@ fn busy_and_idle_regions_progress_in_bounded_batches() {
         statuses.map(|status| status.raft.last.0).collect::<Vec<_>>()
     };
     let before = last(&cluster);
-    let (mailbox, mut answers) = (mailbox(&cluster), Vec::new());
+    let mailbox = mailbox(&cluster);
+    let mut answers = Vec::new();
     for number in 0..300 {
         for region in 1..=5 {
             let (message, answer) = write(region, number, 4_096);
@@ -192,7 +193,8 @@ fn busy_and_idle_regions_progress_in_bounded_batches() {
 #[test]
 fn a_hot_region_delays_neither_ticks_nor_other_regions() {
     let mut cluster = alone(1_000, |_| {});
-    let (mailbox, iterations) = (mailbox(&cluster), 5);
+    let mailbox = mailbox(&cluster);
+    let iterations = 5;
     for number in 0..iterations * ITERATION_MESSAGES_MAX {
         mailbox.request(write(1, number, 1).0).unwrap();
     }

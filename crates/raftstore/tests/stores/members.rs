@@ -84,7 +84,8 @@ fn removed_peers_lose_their_data_and_added_peers_catch_up() {
 
 /// Requests a change that has to wait for answers, and returns its result.
 fn change_slowly(cluster: &mut TestCluster, changes: Vec<PeerChange>) -> Result<(), ProposalError> {
-    let (router, epoch) = (cluster.router(1), cluster.peer_info(1).region.epoch);
+    let router = cluster.router(1);
+    let epoch = cluster.peer_info(1).region.epoch;
     let command = AdminCommand::ChangePeers(changes);
     let mut answer = Box::pin(router.admin(region_id(REGION), epoch, command));
     let mut result = cluster.poll(&mut answer);
@@ -240,7 +241,8 @@ fn the_remaining_peer_of_two_serves_despite_message_loss() {
             if cluster.peer_info(leader).region.peers.len() == 1 {
                 break;
             }
-            let (router, epoch) = (cluster.router(leader), cluster.peer_info(leader).region.epoch);
+            let router = cluster.router(leader);
+            let epoch = cluster.peer_info(leader).region.epoch;
             let _ = cluster.poll(router.admin(region_id(REGION), epoch, remove.clone()));
         }
         cluster.heal();

@@ -66,7 +66,8 @@ fn a_merged_region_serves_at_once() {
         if leader != 1 {
             transfer(&mut cluster, ["a", "x"][source], leader as usize - 1);
         }
-        let (source, target) = (&halves[source], &halves[1 - source]);
+        let target = &halves[1 - source];
+        let source = &halves[source];
         merge(&mut cluster, leader, source, target).unwrap();
         cluster.run_until_idle();
         // No tick has passed.
@@ -156,12 +157,14 @@ fn a_target_that_has_changed_refuses_the_merge() {
     put(&mut cluster, 1, "y").unwrap();
     assert_eq!(cluster.regions(2).len(), 3);
     // Regions that are not adjacent, or on other stores, are refused, too.
-    let (first, last) = (cluster.peer_for_key(1, "a"), cluster.peer_for_key(1, "x"));
+    let first = cluster.peer_for_key(1, "a");
+    let last = cluster.peer_for_key(1, "x");
     let refused = merge(&mut cluster, 1, &last.region, &first.region).unwrap_err();
     assert!(refused.to_string().contains("not adjacent"), "{refused}");
     let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(first.region.peers[2])]);
     cluster.admin_on(1, &first.region, change).unwrap();
-    let (first, second) = (cluster.peer_for_key(1, "a"), cluster.peer_for_key(1, "h"));
+    let first = cluster.peer_for_key(1, "a");
+    let second = cluster.peer_for_key(1, "h");
     let refused = merge(&mut cluster, 1, &second.region, &first.region).unwrap_err();
     assert!(refused.to_string().contains("same stores"), "{refused}");
 }

@@ -25,7 +25,8 @@ fn unheard(body: Body) -> Envelope {
 #[test]
 fn only_messages_to_a_new_member_create_a_peer() {
     let last = EntryId::new(Term(5), Index(9));
-    let (round, reason) = (Round(1), VoteReason::Timeout);
+    let round = Round(1);
+    let reason = VoteReason::Timeout;
     let cases = [
         (Body::PreVote { last }, true),
         (Body::Vote { last, reason }, true),
@@ -306,7 +307,8 @@ fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
     for is_answered in [true, false] {
         cluster.message_filter = Box::new(|envelope| envelope.to.store != store_id(2));
         cluster.admin(AdminCommand::TransferLeader(peer(2))).unwrap();
-        let (replica, term) = (cluster.replica(1, "k").unwrap(), cluster.peer_info(1).term);
+        let replica = cluster.replica(1, "k").unwrap();
+        let term = cluster.peer_info(1).term;
         let mut write = Box::pin(replica.propose(term, put_batch("k", b"v"), Box::new(())));
         assert_eq!(cluster.poll(&mut write), None);
         if is_answered {

@@ -403,7 +403,8 @@ fn the_apply_state_of_a_peer_stays_until_it_is_destroyed() {
     let PeerStatus { peer, state, .. } = status(&cluster, 3, 2);
     assert_eq!(stored_applied(&cluster), state.applied.index);
     cluster.store(3).is_task_stalled = true;
-    let (region, epoch) = (region_id(2), Epoch { conf_ver: 9, version: 1 });
+    let region = region_id(2);
+    let epoch = Epoch { conf_ver: 9, version: 1 };
     cluster.router(3).on_placement_command(PlacementCommand::PeerRemoved { region, peer, epoch });
     cluster.run_until_idle();
     apply_together(&mut cluster, &[(3, "m"), (4, "u")]);

@@ -163,7 +163,8 @@ fn writes_after_a_split_in_one_batch_use_the_new_range() {
     let term = cluster.peer_info(1).term;
     let write = |key: &str| Box::pin(replica.propose(term, put_batch(key, b"value"), Box::new(())));
     cluster.store(1).is_apply_stalled = true;
-    let (mut first, mut last) = (write("x1"), write("x2"));
+    let mut first = write("x1");
+    let mut last = write("x2");
     assert!(cluster.poll(first.as_mut()).is_none());
     let router = cluster.router(1);
     let mut split = Box::pin(router.split(region.id, region.epoch.version, vec!["m".into()]));
@@ -283,11 +284,14 @@ fn removing_a_stale_peer_keeps_the_other_half() {
 /// Covers 3B-split-check-size, from a write to the resulting regions.
 #[test]
 fn a_growing_region_is_split() {
-    let (piece, max) = (500, 800);
+    let piece = 500;
+    let max = 800;
     let keys = u64::MAX;
     grows(SizeBounds { max: Size { bytes: max, keys }, piece: Size { bytes: piece, keys } });
     // The same limits in pairs of 13 bytes.
-    let (piece, max, bytes) = (piece / 13 + 1, max / 13, u64::MAX);
+    let piece = piece / 13 + 1;
+    let max = max / 13;
+    let bytes = u64::MAX;
     grows(SizeBounds { max: Size { bytes, keys: max }, piece: Size { bytes, keys: piece } });
 }
 

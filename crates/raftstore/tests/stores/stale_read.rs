@@ -114,7 +114,8 @@ fn a_removed_replica_serves_no_stale_reads() {
     let mut cluster = cluster();
     cluster.put(1, "k", "v").unwrap();
     cluster.tick(4);
-    let (before, ts) = (cluster.any_replica(3), safe_ts(&cluster, 3));
+    let before = cluster.any_replica(3);
+    let ts = safe_ts(&cluster, 3);
     assert!(before.stale_read_view(ts).is_ok());
     cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     cluster.tick(20);
@@ -131,10 +132,12 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
     cluster.store(3).is_apply_stalled = true;
     cluster.split(1, &full_region(3), &["b"]).unwrap();
     cluster.tick(4);
-    let (before, ts) = (cluster.any_replica(3), safe_ts(&cluster, 1));
+    let before = cluster.any_replica(3);
+    let ts = safe_ts(&cluster, 1);
     cluster.apply_held_back(3);
     let now = cluster.time.now();
-    let (pair, mut messages) = (&mut cluster.store(3).opened.loops[0], VecDeque::new());
+    let pair = &mut cluster.store(3).opened.loops[0];
+    let mut messages = VecDeque::new();
     pair.mailbox.take(&mut messages);
     pair.store.begin(now);
     for message in messages {
@@ -152,7 +155,8 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
 #[test]
 fn a_replica_serves_no_stale_reads_while_it_installs_a_snapshot() {
     let mut cluster = cluster();
-    (cluster.options.log_entries_max, cluster.options.log_gc_ticks) = (10, 1);
+    cluster.options.log_entries_max = 10;
+    cluster.options.log_gc_ticks = 1;
     for number in 1..=3 {
         cluster.crash(number);
     }

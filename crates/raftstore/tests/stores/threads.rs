@@ -63,11 +63,13 @@ fn write(router: &Router, writer: usize, done: &AtomicUsize) -> Vec<Result<(), P
 /// Covers OPT-bs-shutdown. A request without a response would block this test forever.
 #[test]
 fn a_shutdown_under_load_answers_every_request_and_joins_its_threads() {
-    let (engine, disk) = (new_engine(), MemoryDisk::new());
+    let engine = new_engine();
+    let disk = MemoryDisk::new();
     let ThreadedStore { router, threads, is_alive, .. } = start(&engine, &disk);
     let done = AtomicUsize::new(0);
     let answers: Vec<_> = thread::scope(|scope| {
-        let (router, done) = (&router, &done);
+        let router = &router;
+        let done = &done;
         let writers: Vec<_> =
             (0..8).map(|writer| scope.spawn(move || write(router, writer, done))).collect();
         while done.load(Ordering::Relaxed) < 500 {
@@ -116,7 +118,8 @@ impl Drop for Bomb {
 /// Covers OPT-bs-panic.
 #[test]
 fn a_panicking_loop_stops_the_store_and_answers_every_request() {
-    let (engine, disk) = (new_engine(), MemoryDisk::new());
+    let engine = new_engine();
+    let disk = MemoryDisk::new();
     let ThreadedStore { router, threads, is_alive, .. } = start(&engine, &disk);
     for number in 0..100 {
         block_on(propose(&router, &format!("k{number}"), Box::new(()))).unwrap();
@@ -131,7 +134,8 @@ fn a_panicking_loop_stops_the_store_and_answers_every_request() {
     assert!(is_alive.upgrade().is_none());
 
     // Power is lost, too: acknowledged writes are in the log, and the others are there or not.
-    let (engine, disk) = (engine.crash(0), disk.crash(&mut |_| 0));
+    let engine = engine.crash(0);
+    let disk = disk.crash(&mut |_| 0);
     let ThreadedStore { router, threads, .. } = start(&engine, &disk);
     assert!((0..100).all(|number| has(&engine, &format!("k{number}"))));
     assert!(!has(&engine, "late"));

@@ -43,7 +43,8 @@ pub fn merge(
     if regions.len() <= MERGE_REGIONS_MIN || !can_merge(report) {
         return None;
     }
-    let (range, fences) = (&report.region.range, cluster.api_version.required_split_keys());
+    let range = &report.region.range;
+    let fences = cluster.api_version.required_split_keys();
     let is_fence =
         |key: &Bytes| key.is_empty() || fences.contains(key) || cluster.rules.has_boundary_at(key);
     let left = Some(range.start()).filter(|key| !is_fence(key));

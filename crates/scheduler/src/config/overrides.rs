@@ -25,7 +25,8 @@ impl ConfigOverrides {
     pub fn apply_to(&self, saved: &Arc<ScheduleConfig>, now: Moment) -> Arc<ScheduleConfig> {
         let settings = self.settings.iter().filter(|(_, (_, until))| now < *until);
         let paused = self.paused.iter().filter(|(_, until)| now < **until).map(|(task, _)| *task);
-        let (mut settings, mut paused) = (settings.peekable(), paused.peekable());
+        let mut settings = settings.peekable();
+        let mut paused = paused.peekable();
         if settings.peek().is_none() && paused.peek().is_none() {
             return Arc::clone(saved);
         }

@@ -43,8 +43,9 @@ mod tests {
     /// Covers 3C-interval.
     #[test]
     fn the_interval_grows_to_its_maximum_and_is_reset() {
-        let (mut pause, mut now, mut before) =
-            (BalanceInterval::default(), Moment::default(), BALANCE_INTERVAL_MIN);
+        let mut pause = BalanceInterval::default();
+        let mut now = Moment::default();
+        let mut before = BALANCE_INTERVAL_MIN;
         assert!(pause.is_due(now));
         for _ in 0..30 {
             pause.restart(false, now);

@@ -23,7 +23,8 @@ impl MergeCandidates {
         duration: Duration,
         now: Moment,
     ) -> bool {
-        let (region, version) = (report.region.id, report.region.epoch.version);
+        let region = report.region.id;
+        let version = report.region.epoch.version;
         if !check::is_small(report) {
             self.since.remove(&region);
             return false;

@@ -147,7 +147,8 @@ fn only_as_many_leaders_move_as_balance_requires() {
 #[test]
 fn data_in_transit_counts_on_the_target_store() {
     let mut world = World::with_peers(12, 3);
-    (world.stores, world.weighs) = (5, true);
+    world.stores = 5;
+    world.weighs = true;
     let instructions = world.with(|coordinator, context| {
         let mut none = || None;
         coordinator.handle(Event::Patrol, SchedulingContext { new_peer_id: &mut none, ..context })
@@ -243,7 +244,8 @@ fn requests_for_single_regions_scatter_each_group() {
     let mut world = World::with_peers(6, 3);
     world.stores = 3;
     let leaders = [1, 2, 3, 4, 5, 6].map(|id| {
-        let (region, group) = (RegionId::new(id).unwrap(), ["even", "odd"][id as usize % 2]);
+        let region = RegionId::new(id).unwrap();
+        let group = ["even", "odd"][id as usize % 2];
         let started = world.with(|it, context| it.scatter(&[region], group, context));
         match started[0].0.operator.steps().last() {
             Some(OperatorStep::TransferLeader(leader)) => leader.store.get(),

@@ -114,7 +114,8 @@ fn fewer_replicas_are_a_risk_and_more_are_not() {
 
 #[test]
 fn rules_count_together_in_each_of_their_ranges() {
-    let (plain, near) = (target(&[], &[]), record(&voters("near", "t", 2, "zone=a")));
+    let plain = target(&[], &[]);
+    let near = record(&voters("near", "t", 2, "zone=a"));
     assert_eq!(
         risks(&plain, &[near.clone(), record(&voters("far", "t", 1, "zone=b"))]),
         ["safe"; 2]

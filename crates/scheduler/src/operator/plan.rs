@@ -369,7 +369,8 @@ impl OperatorPlan {
             }
             Self::MoveLeader { old, store } => {
                 // Four voters for a moment, but one leader transfer instead of two.
-                let (new, leads) = (new(store)?, voter(new(store)?));
+                let leads = voter(new(store)?);
+                let new = new(store)?;
                 let direct = vec![
                     OperatorStep::AddLearner(new),
                     OperatorStep::Promote(leads),
@@ -439,7 +440,8 @@ pub(crate) fn keeps_majority(
     removed: &Peer,
     new: Option<&Peer>,
 ) -> bool {
-    let (mut count, mut reliable) = (0, 0);
+    let mut count = 0;
+    let mut reliable = 0;
     for other in voters(report).filter(|other| other.id != removed.id).chain(new) {
         count += 1;
         reliable += usize::from(cluster.is_reliable(report, other));

@@ -73,7 +73,8 @@ impl RegionTree {
 
     /// Inserts a new region, which must not overlap others.
     pub(super) fn insert(&mut self, report: RegionHeartbeat) {
-        let (id, end) = (report.region.id, end_key(&report.region.range));
+        let id = report.region.id;
+        let end = end_key(&report.region.range);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("there are fewer than 2^32 regions")

@@ -52,7 +52,8 @@ pub(super) fn find_inconsistency<'a>(
         other.region.id != region && other.region.epoch.version == report.region.epoch.version
     };
     if let Some(other) = overlapped.into_iter().find(same) {
-        let (other, version) = (other.region.id, other.region.epoch.version);
+        let version = other.region.epoch.version;
+        let other = other.region.id;
         return Some(Inconsistency::Overlap { region, other, version });
     }
     let known = known?;

@@ -57,7 +57,8 @@ impl FromStr for Constraint {
 
 impl fmt::Display for Constraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (label, values) = (&self.label, self.values.join("|"));
+        let label = &self.label;
+        let values = self.values.join("|");
         match (self.is_negated, values.is_empty()) {
             (false, true) => f.write_str(label),
             (true, true) => write!(f, "!{label}"),

@@ -195,7 +195,8 @@ impl RuleGroup {
     fn apply(&mut self, change: GroupChange) -> Result<(), RequestError> {
         match change {
             GroupChange::Configure { index, overrides } => {
-                (self.index, self.overrides) = (index, overrides);
+                self.index = index;
+                self.overrides = overrides;
             }
             GroupChange::PutRule(rule) => {
                 rule.check()?;

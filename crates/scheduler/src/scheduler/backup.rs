@@ -54,7 +54,9 @@ impl Scheduler {
 
     /// Returns what administrators have set, as `KIND/NAME` with a value. The users come last.
     pub fn export_settings(&self) -> BTreeMap<String, Vec<u8>> {
-        let (mut all, config, rules) = (BTreeMap::new(), self.saved_config(), self.rules());
+        let mut all = BTreeMap::new();
+        let config = self.saved_config();
+        let rules = self.rules();
         let mut add = |kind: &str, name: &str, value| all.insert(format!("{kind}/{name}"), value);
         for setting in &Setting::ALL {
             if setting.value(&config) != setting.value(&ScheduleConfig::default()) {
@@ -106,7 +108,8 @@ impl Scheduler {
         let keep = |is_same: bool| if is_same { Ok(()) } else { Err(OWN_KEPT.into()) };
         match key.split_once('/') {
             Some(("setting", name)) => {
-                let (setting, value) = (Setting::named(name)?, str::from_utf8(value)?);
+                let setting = Setting::named(name)?;
+                let value = str::from_utf8(value)?;
                 let own = setting.value(&self.saved_config());
                 if own != setting.value(&ScheduleConfig::default()) {
                     return keep(own == value);
@@ -121,8 +124,8 @@ impl Scheduler {
                 self.put_rule(rule).await?;
             }
             Some(("rule-group", name)) => {
-                let (group, own) =
-                    (wire::decode_rule_group(value)?, self.rules().groups().get(name));
+                let group = wire::decode_rule_group(value)?;
+                let own = self.rules().groups().get(name);
                 if !own.is_default() {
                     return keep(*own == group);
                 }

@@ -39,7 +39,8 @@ impl Scheduler {
             if known.is_ok_and(|it| Member { generation: change.generation, ..it } == *change) {
                 continue;
             }
-            let (member, name) = (change.id.get(), &change.name);
+            let member = change.id.get();
+            let name = &change.name;
             info!(
                 member,
                 name,

@@ -41,7 +41,8 @@ impl Scheduler {
     /// Handles the heartbeat of a store.
     pub fn on_store_heartbeat(&self, id: u64, stats: StoreStats) -> Result<(), RequestError> {
         let id = self.active_store(id)?;
-        let (now, wall_ms) = (self.shared.clock.now(), self.time_ms());
+        let now = self.shared.clock.now();
+        let wall_ms = self.time_ms();
         self.shared.state_mut().on_store_heartbeat(id, stats, wall_ms, now);
         Ok(())
     }
@@ -191,7 +192,8 @@ impl Scheduler {
             let known = known
                 .ok_or(RequestError::from(InvalidOperator::RegionNotFound(region.id.get())))?;
             if region.epoch.is_stale_against(known.region.epoch) {
-                let (reported, known) = (region.epoch, known.region.epoch);
+                let reported = region.epoch;
+                let known = known.region.epoch;
                 return Err(StaleHeartbeat::Epoch { region: region.id, reported, known }.into());
             }
         }
@@ -233,7 +235,8 @@ impl Scheduler {
         if ended.is_empty() {
             return Ok(());
         }
-        let (now, wall_ms) = (self.shared.clock.now(), self.time_ms());
+        let now = self.shared.clock.now();
+        let wall_ms = self.time_ms();
         let first = self.shared.state().operator_history().next_number();
         let outcome = |(number, (at, view)): (u64, (Moment, OperatorView))| {
             let ago_ms = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
@@ -347,8 +350,8 @@ impl Scheduler {
         let view = self.store(id)?;
         let health = self.store_health(&view);
         let state = self.shared.state();
-        let (regions, log) =
-            (state.regions().store_regions(view.store.id), state.store_log(view.store.id));
+        let regions = state.regions().store_regions(view.store.id);
+        let log = state.store_log(view.store.id);
         Ok(StoreDescription { view, health, regions, log })
     }
 

@@ -29,7 +29,8 @@ impl Scheduler {
         }
         let mut writer = self.writer().await?;
         let patch = {
-            let (state, change) = (self.shared.state(), RangeChange { begin_ts, end_ts, ..change });
+            let state = self.shared.state();
+            let change = RangeChange { begin_ts, end_ts, ..change };
             state.range_journal().record(change, state.safe_points().safe_point())
         };
         self.save(&mut writer, StateCommand::PatchRangeJournal(patch)).await?;

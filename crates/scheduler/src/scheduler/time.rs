@@ -94,7 +94,8 @@ impl Scheduler {
 
     /// Returns the conditions of the nodes that have reported in the last seconds.
     pub fn node_conditions(&self) -> BTreeMap<ClusterNode, NodeCondition> {
-        let (now, time_ms) = (self.shared.clock.now(), self.time_ms());
+        let now = self.shared.clock.now();
+        let time_ms = self.time_ms();
         let condition = |(node, received): (&ClusterNode, &ReceivedReport)| {
             let ReceivedReport { report, at, .. } = received;
             let clock_ms = received.clock_ms(now);
@@ -120,7 +121,8 @@ impl Scheduler {
         &self,
         run: impl FnOnce(&mut TimestampOracle, Moment, u64) -> T,
     ) -> T {
-        let (now, wall_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let now = self.shared.clock.now();
+        let wall_ms = self.shared.clock.wall_ms();
         let keeper = &mut *self.shared.timekeeper();
         run(&mut keeper.oracle, now, keeper.time.read(now, wall_ms))
     }
@@ -175,7 +177,8 @@ impl Scheduler {
     fn clock_vote(&self) -> (ClockVote, Moment) {
         let voters = self.clock_voters();
         let reports = self.node_reports();
-        let (now, own_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let now = self.shared.clock.now();
+        let own_ms = self.shared.clock.wall_ms();
         let reading =
             |node: &ClusterNode| reports.get(node).filter(|it| !it.report.is_leader)?.clock_ms(now);
         let others_ms = Vec::from_iter(voters.iter().filter_map(reading));

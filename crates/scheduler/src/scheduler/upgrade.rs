@@ -83,7 +83,8 @@ impl Scheduler {
         store: StoreId,
         binary: Option<ClusterVersion>,
     ) -> Result<(), RequestError> {
-        let (now, tick_ms) = (self.shared.clock.now(), self.settings().tick_ms);
+        let now = self.shared.clock.now();
+        let tick_ms = self.settings().tick_ms;
         let mut state = self.shared.state_mut();
         state.upgrade_mut().set_drain(store, None);
         if state.upgrade().record().version > ClusterVersion::OLDEST || tick_ms == VERSION_1_TICK_MS
@@ -91,7 +92,8 @@ impl Scheduler {
             return Ok(());
         }
         let runs_other_binary = |view: &&StoreView| {
-            let (id, config) = (view.store.id, state.config());
+            let id = view.store.id;
+            let config = state.config();
             id != store
                 && view.stream_ended.is_none()
                 && view.health(self.shared.started, now, config) == StoreHealth::Up
@@ -146,7 +148,8 @@ impl Scheduler {
     /// Raises the version. The time must be settled, because the range journal may begin here.
     async fn raise_version(&self, writer: &mut StateWriter) -> Result<(), Error> {
         let status = self.upgrade_status();
-        let (from, version) = (status.cluster_version, status.target_version);
+        let from = status.cluster_version;
+        let version = status.target_version;
         if from == version {
             return Ok(());
         }

@@ -21,8 +21,10 @@ use crate::scheduler::StoreDescription;
 
 /// Encodes an instruction, without a header.
 pub fn instruction_to_wire(instruction: &Instruction) -> pdpb::RegionHeartbeatResponse {
-    let (mut change_peer_v2, mut transfer_leader) = (None, None);
-    let (mut split_region, mut merge) = (None, None);
+    let mut change_peer_v2 = None;
+    let mut transfer_leader = None;
+    let mut split_region = None;
+    let mut merge = None;
     match &instruction.action {
         Action::ChangePeers(changes) => {
             let changes = changes.iter().map(change_to_wire).collect();

@@ -30,7 +30,8 @@ pub fn decode_rule_group(body: &[u8]) -> Result<RuleGroup, RecordError> {
     let kivapb::RuleGroup { index, overrides, rules } = kivapb::RuleGroup::decode(body)?;
     let rule = |kivapb::GroupRule { rule, is_leader, overrides, location_labels }| {
         let rule = parse_rule(RuleSpec::decode(rule.ok_or(invalid("rule", MISSING))?)?)?;
-        let (name, location_labels) = (rule.name.clone(), location_labels.into());
+        let name = rule.name.clone();
+        let location_labels = location_labels.into();
         Ok((name, Arc::new(GroupRule { rule, is_leader, overrides, location_labels })))
     };
     let rules = rules.into_iter().map(rule).collect::<Result<_, WireError>>()?;

@@ -47,7 +47,8 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let (store, region) = (1..=STORES, 1..=REGIONS);
+    let store = 1..=STORES;
+    let region = 1..=REGIONS;
     prop_oneof![
         1 => store.clone().prop_map(Event::FailStore),
         2 => Just(Event::RecoverStores),

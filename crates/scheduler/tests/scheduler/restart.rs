@@ -55,7 +55,8 @@ impl TestScheduler {
     /// Creates a first store with the region of all keys.
     fn bootstrap(&self) -> (Store, RegionHeartbeat) {
         let last = done(self.scheduler.ids(3)).unwrap();
-        let (store, region) = (store(last - 2), region(last - 1, last - 2, last, "", "", 1));
+        let store = store(last - 2);
+        let region = region(last - 1, last - 2, last, "", "", 1);
         done(self.scheduler.bootstrap(store.clone(), region.clone())).unwrap();
         (store, region)
     }
@@ -117,7 +118,8 @@ proptest! {
         events in proptest::collection::vec(event(), 1..120),
     ) {
         let mut test = TestScheduler::new();
-        let (mut last_ts, mut last_id) = (Timestamp::ZERO, 0);
+        let mut last_ts = Timestamp::ZERO;
+        let mut last_id = 0;
         for event in events {
             let taken = match event {
                 Event::AllocateTimestamps(count) => {
@@ -243,7 +245,8 @@ fn a_cluster_is_bootstrapped_exactly_once() {
 fn a_first_region_without_all_keys_is_rejected() {
     let test = TestScheduler::new();
     let last = done(test.scheduler.ids(3)).unwrap();
-    let (id, peer) = (last - 1, last);
+    let id = last - 1;
+    let peer = last;
     let refuse = |region, reason: &str| {
         let refused = done(test.scheduler.bootstrap(store(last - 2), region)).unwrap_err();
         assert!(refused.to_string().contains(reason), "{refused}");
@@ -303,7 +306,8 @@ fn the_census_counts_missing_and_down_peers() {
         report.region.peers.extend(region(1, id, id - 1, "", "", 1).region.peers);
         stores.push(id);
     }
-    (report.region.epoch.conf_ver, report.term) = (3, RaftTerm(2));
+    report.region.epoch.conf_ver = 3;
+    report.term = RaftTerm(2);
     test.scheduler.on_region_heartbeat(report).unwrap();
     for (running, expected) in [(3, [0, 0, 0]), (2, [0, 1, 0]), (1, [0, 1, 1]), (3, [0, 0, 0])] {
         test.clock.advance(kiva_scheduler::limits::STORE_DISCONNECTED);
@@ -318,7 +322,8 @@ fn the_census_counts_missing_and_down_peers() {
 fn heartbeats_are_visible_at_once_and_saved_by_maintenance() {
     let mut test = TestScheduler::new();
     let (store, first) = test.bootstrap();
-    let (id, store) = (first.region.id.get(), store.id.get());
+    let id = first.region.id.get();
+    let store = store.id.get();
     let ids = done(test.scheduler.ids(2)).unwrap();
     let left = region(id, store, first.region.peers[0].id.get(), "", "m", 2);
     let right = RegionHeartbeat {
@@ -377,7 +382,8 @@ fn safe_points_survive() {
 fn a_client_that_collects_is_left_alone_by_every_leader() {
     let mut test = TestScheduler::new();
     let now = done(test.scheduler.timestamps(1)).unwrap();
-    let (own, wanted) = (Timestamp(now.0 / 2), Timestamp(now.0 / 4));
+    let own = Timestamp(now.0 / 2);
+    let wanted = Timestamp(now.0 / 4);
     assert_eq!(done(test.scheduler.collect_up_to(own)).unwrap(), own);
     // The client keeps old versions longer than the scheduler did, and its first request comes too
     // late.
@@ -427,7 +433,8 @@ fn a_different_setting_is_rejected_at_the_next_start() {
             settings,
             flaws: SchedulerFlaws::NONE,
         };
-        let (engine, clock) = (test.engine.clone(), test.clock.clone());
+        let engine = test.engine.clone();
+        let clock = test.clock.clone();
         Scheduler::open_single(Arc::new(engine), Arc::new(clock), options)
     };
     let wanted = |api_version| RequestedSettings {
@@ -574,7 +581,8 @@ fn stores_of_version_1_do_not_run_beside_later_ones_with_another_tick() {
 #[test]
 fn a_drain_ends_after_its_time_or_with_the_next_start_of_the_store() {
     let test = TestScheduler::new();
-    let (id, scheduler) = (test.bootstrap().0.id, &test.scheduler);
+    let id = test.bootstrap().0.id;
+    let scheduler = &test.scheduler;
     scheduler.drain_store(id.get(), DAY / 2).unwrap();
     assert!(scheduler.is_draining(id));
     test.clock.advance(DAY / 2);

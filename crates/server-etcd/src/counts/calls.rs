@@ -128,11 +128,13 @@ impl CallMetrics {
 
     pub(crate) fn write(&self, out: &mut MetricsText) {
         let mut methods = BTreeMap::<_, MethodCounts<HistogramSnapshot>>::new();
-        let (mut received, mut sent) = (0, 0);
+        let mut received = 0;
+        let mut sent = 0;
         for counts in
             self.0.lock().ignore_poison().iter().map(|runtime| runtime.0.lock().ignore_poison())
         {
-            (received, sent) = (received + counts.received_bytes, sent + counts.sent_bytes);
+            received += counts.received_bytes;
+            sent += counts.sent_bytes;
             for (labels, own) in
                 counts.methods.iter().filter_map(|(path, it)| Some((labels(path)?, it)))
             {

@@ -45,8 +45,8 @@ impl cluster_server::Cluster for EtcdService {
         if is_learner && self.host.config.learners_max.is_some_and(|max| learners >= max) {
             return respond(Err(EtcdError::TOO_MANY_LEARNERS));
         }
-        let (name, attributes) =
-            (peer_address.clone(), Some(MemberAttributes { is_learner, peer_urls }));
+        let name = peer_address.clone();
+        let attributes = Some(MemberAttributes { is_learner, peer_urls });
         let id = self
             .enrol(EnrolRequest { name, peer_address, attributes, ..Default::default() })
             .await?;
@@ -90,7 +90,8 @@ impl cluster_server::Cluster for EtcdService {
                 text.clone_from(&address);
             }
         }
-        (member.peer_address, member.attributes.peer_urls) = (address, urls);
+        member.peer_address = address;
+        member.attributes.peer_urls = urls;
         self.update(member).await?;
         respond(Ok(MemberUpdateResponse {
             header: self.header(&view),
@@ -170,8 +171,8 @@ impl EtcdService {
             let id = listed.id.get();
             let mut member = published.iter().find(|it| it.id == id).cloned().unwrap_or_default();
             if !listed.client_address.is_empty() && !self.host.config.is_standalone() {
-                (member.name, member.client_ur_ls) =
-                    (listed.name.clone(), vec![url(&listed.client_address)]);
+                member.name = listed.name.clone();
+                member.client_ur_ls = vec![url(&listed.client_address)];
             }
             member.is_learner |= listed.attributes.is_learner;
             let urls = [&listed.peer_address]

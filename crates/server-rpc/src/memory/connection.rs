@@ -83,7 +83,8 @@ impl ConnectionMemory {
     /// Opens the account of a connection.
     pub(crate) fn open(port: &PortMemory, kind: ConnectionKind) -> Arc<Self> {
         let limits = port.limits(&kind).clone();
-        let (clients, nodes) = (&limits.requests, &port.nodes);
+        let clients = &limits.requests;
+        let nodes = &port.nodes;
         let queues = [&clients.messages, &clients.fields, &nodes.messages, &nodes.fields];
         Arc::new(Self {
             kind,

@@ -39,8 +39,9 @@ impl MonitoredPorts {
     }
 
     pub(super) fn write_metrics(&self, out: &mut MetricsText) {
-        let (mut connections, mut expiry, mut has_failed) =
-            (BTreeMap::<_, u64>::new(), BTreeMap::new(), false);
+        let mut connections = BTreeMap::<_, u64>::new();
+        let mut expiry = BTreeMap::new();
+        let mut has_failed = false;
         for MonitoredPort { kind, security: port, .. } in self.all() {
             let (plain, tls) = port.connections();
             *connections.entry((kind, "no")).or_default() += plain as u64;

@@ -92,7 +92,8 @@ mod tests {
     #[tokio::test]
     async fn no_task_outlives_the_join() {
         for _ in 0..100 {
-            let (background, engine) = (BackgroundRuntime::start("test").unwrap(), Arc::new(()));
+            let background = BackgroundRuntime::start("test").unwrap();
+            let engine = Arc::new(());
             let held = engine.clone();
             background.runtime().spawn(std::future::pending().map(|()| held));
             background.join();

@@ -153,7 +153,8 @@ pub(super) async fn handle_connection(
 
 /// Reads until the bytes are the preface of HTTP/2, or differ from it.
 async fn read_preface(stream: &mut SecuredSocket) -> io::Result<Vec<u8>> {
-    let (mut first, mut size) = ([0; PREFACE.len()], 0);
+    let mut first = [0; PREFACE.len()];
+    let mut size = 0;
     while size < first.len() && PREFACE.starts_with(&first[..size]) {
         match stream.read(&mut first[size..]).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -147,7 +147,8 @@ impl MovableSocket {
             && let Some(stream) = self.stream.take()
         {
             let _entered = runtime.enter();
-            (self.stream, self.has_moved) = (Some(stream.detach()?.attach()?), true);
+            self.stream = Some(stream.detach()?.attach()?);
+            self.has_moved = true;
         }
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }

@@ -85,7 +85,8 @@ async fn send_lines(
 ) -> Result<(), BoxError> {
     let frame =
         |data, kind, is_last| Message::Frame(Frame::message(data, OpCode::Data(kind), is_last));
-    let (mut chunks, mut kind) = (body.into_data_stream(), Data::Text);
+    let mut chunks = body.into_data_stream();
+    let mut kind = Data::Text;
     while let Some(chunk) = chunks.next().await.transpose()? {
         for part in chunk.chunks(WEBSOCKET_FRAME_SIZE) {
             for part in part.split_inclusive(|&byte| byte == b'\n') {

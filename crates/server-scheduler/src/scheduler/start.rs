@@ -223,7 +223,8 @@ impl<'a> MemberStart<'a> {
         services: &Arc<PortService>,
     ) -> Result<(RunningReplicas, MemberAgent, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
-        let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
+        let engine: Arc<dyn Engine> = self.engine.clone();
+        let clock = self.clock.clone();
         let quorum_reads = self.config.quorum_reads;
         let options =
             Options { quorum_reads, ..Options::single_region(MEMBER_TICK, random_seed()) };
@@ -406,7 +407,8 @@ fn keep_stored_address(
     {
         let address = &stored.peer_address;
         tracing::warn!(address, "keeping the stored peer URL: `etcdctl member update` changes it");
-        (member.peer_address, member.client_address) = (address.clone(), address.clone());
+        member.peer_address = address.clone();
+        member.client_address = address.clone();
     }
     Ok(())
 }

@@ -55,7 +55,8 @@ impl StatusPage {
     /// keeps it from being forwarded twice.
     async fn document(self, request: Request) -> Result<axum::body::Bytes, Response> {
         let mut request = request.map(|_| Body::empty());
-        (*request.method_mut(), *request.uri_mut()) = (Method::GET, Uri::from_static(JSON_PATH));
+        *request.method_mut() = Method::GET;
+        *request.uri_mut() = Uri::from_static(JSON_PATH);
         let asking = async {
             let Ok(response) = self.leader.clone().oneshot(request).await;
             match response.status() {

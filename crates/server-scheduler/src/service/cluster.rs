@@ -126,7 +126,8 @@ impl Cluster for SchedulerService {
         if header.is_some() {
             self.check(&header)?;
         }
-        let (id, attributes) = (StoreId::new(member_id), attributes.map(Into::into));
+        let id = StoreId::new(member_id);
+        let attributes = attributes.map(Into::into);
         let newcomer = JoinRequest {
             id,
             name,

@@ -201,7 +201,8 @@ async fn attempt(
 /// Reads each chunk on request, and spools the others while none comes. Ends early when the
 /// receiver is gone.
 fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result<(), EngineError> {
-    let (mut is_spooling, mut taken) = (false, 0);
+    let mut is_spooling = false;
+    let mut taken = 0;
     loop {
         let delay = if is_spooling {
             Duration::ZERO

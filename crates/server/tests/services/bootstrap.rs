@@ -115,7 +115,8 @@ async fn crash_and_restart(
     has_rival: bool,
 ) -> Outcome {
     let scheduler = TestScheduler::start(dir);
-    let (first, rival) = (MemoryEngine::new(), MemoryEngine::new());
+    let first = MemoryEngine::new();
+    let rival = MemoryEngine::new();
     let is_complete = scheduler.register_store("first", &first, crash_at).await;
     let first = first.crash(if keeps_unsynced { first.unsynced() } else { 0 });
     if has_rival {
@@ -123,7 +124,8 @@ async fn crash_and_restart(
     }
     assert!(scheduler.register_store("first", &first, NEVER).await);
     let regions = scheduler.regions();
-    let (here, there) = (regions_of(&first), regions_of(&rival));
+    let here = regions_of(&first);
+    let there = regions_of(&rival);
     // All regions are on the store that has bootstrapped the cluster, and none on the other.
     let is_elsewhere = here.is_empty();
     let bootstrapped = if is_elsewhere { &there } else { &here };

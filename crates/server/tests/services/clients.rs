@@ -51,7 +51,8 @@ async fn replies(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_are_as_large_as_clients_like() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
     let key = |number: usize| format!("key {number}");
     let value = |number: usize| format!("{number:04}").repeat(50_000);
     let mut commands: Vec<_> =
@@ -123,7 +124,8 @@ async fn ask<A: Message + Default + 'static>(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compressed_requests_are_read() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.channel().await, cluster.context().await);
+    let mut store = cluster.channel().await;
+    let context = cluster.context().await;
     let store = &mut store;
     let value = "value ".repeat(100_000);
     let mut put_answers = ask(store, "tikvpb.Tikv/RawPut", &put(&context, "k", &value)).await;

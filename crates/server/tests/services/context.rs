@@ -160,7 +160,8 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
         async move { store.kv_prewrite(request).await.expect("an answer").into_inner() }
     };
     let both = |request: &mut PrewriteRequest| {
-        (request.try_one_pc, request.use_async_commit) = (true, true);
+        request.try_one_pc = true;
+        request.use_async_commit = true;
     };
     let answer = prewrite("k", 5, both).await;
     assert_eq!((&answer.errors[..], answer.min_commit_ts), (&[][..], 0));
@@ -169,7 +170,8 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
     let answer = prewrite("async", 5, |request| request.use_async_commit = true).await;
     assert!(answer.min_commit_ts > 5 && answer.one_pc_commit_ts == 0, "{answer:?}");
     let limited = |request: &mut PrewriteRequest| {
-        (request.use_async_commit, request.max_commit_ts) = (true, 6);
+        request.use_async_commit = true;
+        request.max_commit_ts = 6;
     };
     let answer = prewrite("limited", 5, limited).await;
     assert_eq!(answer, PrewriteResponse::default(), "in two phases, past its limit");
@@ -223,7 +225,8 @@ async fn a_key_is_locked_as_the_request_says() {
         store.kv_pessimistic_lock(request).await.expect("an answer").into_inner()
     };
     let only_existing = |request: &mut PessimisticLockRequest| {
-        (request.return_values, request.lock_only_if_exists) = (true, true);
+        request.return_values = true;
+        request.lock_only_if_exists = true;
     };
     for start in [10, 11] {
         let answer = lock("absent", start, only_existing).await;
@@ -266,7 +269,8 @@ async fn a_region_is_split_at_the_keys_of_the_request() {
         answer.regions.into_iter().map(|region| region.start_key.to_vec()).collect::<Vec<_>>()
     };
     let raw = |request: &mut SplitRegionRequest| {
-        (request.split_keys, request.is_raw_kv) = (vec!["m".into(), "t".into()], true);
+        request.split_keys = vec!["m".into(), "t".into()];
+        request.is_raw_kv = true;
     };
     assert_eq!(split(b"", raw).await, [&b""[..], b"m", b"t"]);
     // The versions of a key stay together after its encoded form, and transactional clients can
@@ -315,8 +319,8 @@ async fn each_kind_of_client_can_read_its_boundaries() {
     };
     let raw = find("user:1045".into()).await;
     assert_eq!((&raw.start_key[..], &raw.end_key[..]), (&b"user:1042"[..], &b"user:1049"[..]));
-    let (low, high) =
-        (find(Key::from("a").encode().0).await, find(Key::from("v").encode().0).await);
+    let low = find(Key::from("a").encode().0).await;
+    let high = find(Key::from("v").encode().0).await;
     assert_eq!((&low.start_key[..], &low.end_key), (&b""[..], &between));
     assert_eq!((&high.start_key, &high.end_key), (&between, &last));
     let id =

@@ -44,7 +44,8 @@ async fn reads_say_when_a_value_was_committed_if_asked() {
     // Lock of a transaction that the client knows to be committed.
     context.committed_locks = vec![20];
     let mut get = async |key: &str, need_commit_ts| {
-        let (context, key) = (Some(context.clone()), key.to_owned().into());
+        let context = Some(context.clone());
+        let key = key.to_owned().into();
         let request = GetRequest { context, key, version: 30, need_commit_ts };
         store.kv_get(request).await.unwrap().into_inner()
     };
@@ -224,7 +225,8 @@ async fn a_range_of_a_region_is_deleted_with_its_versions_and_locks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_coprocessor_reads_a_snapshot_and_stops_at_a_lock() {
     let cluster = Cluster::start("1");
-    let (store, context) = (cluster.store_client().await, cluster.context().await);
+    let store = cluster.store_client().await;
+    let context = cluster.context().await;
     let keys = Vec::from_iter((0..100).map(|number| format!("k{number:02}")));
     let keys = Vec::from_iter(keys.iter().map(String::as_str));
     prewrite(&store, &context, &keys, 10).await;

@@ -150,7 +150,8 @@ async fn split_at_binary_key(cluster: &Cluster) -> (HttpClient, Value, usize) {
 async fn regions_are_found_by_binary_keys() {
     let cluster = Cluster::start("1");
     let (client, all, position) = split_at_binary_key(&cluster).await;
-    let (before, behind) = (&all[position - 1], &all[position]);
+    let before = &all[position - 1];
+    let behind = &all[position];
     let boundary = behind["start_key"].as_str().unwrap();
     let pairs = boundary.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
     let escaped: String = pairs.map(|digits| format!("%{digits}")).collect();
@@ -338,7 +339,8 @@ fn a_bundle_of_rules_is_read_back_and_carried_out() {
     let cluster = Cluster::start("1");
     let client = HttpClient(cluster.scheduler_address);
     let store = client.wait("stores", |it| leads(&it["stores"][0]))["stores"][0]["store"].clone();
-    let (start, end) = ("7400000000000000f8", "7500000000000000f8");
+    let start = "7400000000000000f8";
+    let end = "7500000000000000f8";
     let bundle = json!({
         "group_id": "TiDB_DDL_7", "group_index": 40, "group_override": true,
         "rules": [{

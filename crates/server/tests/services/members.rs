@@ -85,7 +85,8 @@ impl TestCluster {
             all.map(|(name, peers)| format!("{name}={}", peers.local_addr().unwrap())).collect();
         let all = all.join(",");
         let members = thread::scope(|scope| {
-            let (dir, all) = (dir.path(), &all);
+            let dir = dir.path();
+            let all = &all;
             let starting = names.iter().zip(peers).map(|(name, peers)| {
                 let together = |config: &mut SchedulerConfig| {
                     config.initial_cluster = Some(all.clone());
@@ -318,7 +319,8 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_id_neither_denies_its_cluster_nor_creates_another() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, store) = (ClusterId::new(77).unwrap(), StoreId::new(2).unwrap());
+    let cluster = ClusterId::new(77).unwrap();
+    let store = StoreId::new(2).unwrap();
     let mut batch = WriteBatch::new();
     save_ident(&StoreIdent { cluster, store, api: ApiVersion::V1 }, &mut batch);
     for name in ["b", "alone"] {
@@ -328,7 +330,8 @@ async fn a_member_with_an_id_neither_denies_its_cluster_nor_creates_another() {
         engine.write(&batch).and_then(|()| engine.flush()).unwrap();
     }
 
-    let (peers, absent) = (listen(), listen());
+    let peers = listen();
+    let absent = listen();
     let address = peers.local_addr().unwrap();
     let config = SchedulerConfig {
         name: "b".to_owned(),
@@ -357,7 +360,8 @@ async fn members_join_and_leave_at_run_time() {
     let mut cluster = TestCluster::found(&["a"]);
     cluster.timestamp("a").await.unwrap();
     let mut client = MemberClient::at(cluster.address("a")).await.unwrap();
-    let (name, peer_address) = ("b".to_owned(), "127.0.0.1:1".to_owned());
+    let name = "b".to_owned();
+    let peer_address = "127.0.0.1:1".to_owned();
     let header = client.header.clone();
     let announced = EnrolRequest { header, name, peer_address, ..EnrolRequest::default() };
     let id = client.ours.enrol(announced).await.unwrap().into_inner().member_id;

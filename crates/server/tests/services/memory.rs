@@ -75,7 +75,8 @@ async fn fill(cluster: &Cluster) -> Box<dyn Any> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incoming_requests_wait_for_memory() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
     let large = put(&context, "k", &"v".repeat(100_000));
     let started = fill(&cluster).await;
     let mut channel = cluster.channel().await;
@@ -116,8 +117,10 @@ fn commands(replies: BatchCommandsResponse) -> Vec<Option<Reply>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn few_streams_wait_and_the_others_are_refused() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
-    let (small, large) = (put(&context, "k", "v"), put(&context, "k", &"v".repeat(1_000_000)));
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
+    let small = put(&context, "k", "v");
+    let large = put(&context, "k", &"v".repeat(1_000_000));
     let _started = fill(&cluster).await;
 
     let pairs = vec![KvPair { key: "k".into(), value: large.value.clone(), ..Default::default() }];
@@ -191,7 +194,8 @@ async fn few_streams_wait_and_the_others_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_are_limited() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
     store.raw_put(put(&context, "k", &"v".repeat(3_000_000))).await.unwrap();
     let scan = RawScanRequest { context: Some(context.clone()), limit: 1, ..Default::default() };
     let one = get(&context, "k");
@@ -227,7 +231,8 @@ async fn unread_responses_are_limited() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_scans_of_one_client_leave_memory_for_others() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
     store.raw_put(put(&context, "k", &"v".repeat(3_000_000))).await.unwrap();
     let scan = RawScanRequest { context: Some(context.clone()), limit: 1, ..Default::default() };
     let mut channel = cluster.channel().await;
@@ -257,7 +262,8 @@ async fn unread_scans_of_one_client_leave_memory_for_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_would_grow_too_much_are_refused_unread() {
     let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let mut store = cluster.store_client().await;
+    let context = cluster.context().await;
     let pairs = |count| RawBatchPutRequest {
         context: Some(context.clone()),
         pairs: vec![KvPair::default(); count],

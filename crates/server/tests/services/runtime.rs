@@ -181,7 +181,8 @@ fn a_shutdown_waits_for_the_answer_of_a_request() {
     let handler = {
         let go_on = Arc::clone(&go_on);
         get(move || {
-            let (entered, go_on) = (entered.clone(), Arc::clone(&go_on));
+            let entered = entered.clone();
+            let go_on = Arc::clone(&go_on);
             async move {
                 entered.send(()).unwrap();
                 go_on.notified().await;

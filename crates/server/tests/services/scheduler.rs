@@ -102,7 +102,8 @@ impl TestScheduler {
     /// Bootstraps the cluster, and returns its first store and region.
     async fn bootstrap(&mut self) -> (metapb::Store, metapb::Region) {
         let store = store(self.alloc().await);
-        let (id, peer) = (self.alloc().await, self.alloc().await);
+        let id = self.alloc().await;
+        let peer = self.alloc().await;
         let region = region(id, "", "", 1, &[(peer, store.id)]);
         let request = BootstrapRequest {
             header: self.header(),
@@ -196,7 +197,8 @@ fn region(
 /// one beside it.
 fn as_stored(mut region: metapb::Region) -> metapb::Region {
     if let Some(stored) = region.stored_range.take() {
-        (region.start_key, region.end_key) = (stored.start_key, stored.end_key);
+        region.start_key = stored.start_key;
+        region.end_key = stored.end_key;
     }
     region
 }
@@ -405,7 +407,8 @@ async fn an_unknown_store_is_refused_with_the_text_that_clients_know() {
 async fn region_heartbeats_update_the_boundaries() {
     let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
-    let (id, peer) = (world.alloc().await, world.alloc().await);
+    let id = world.alloc().await;
+    let peer = world.alloc().await;
     let left = region(whole.id, "", "m", 2, &[(whole.peers[0].id, store.id)]);
     let right = region(id, "m", "", 2, &[(peer, store.id)]);
     let (reports, mut answers) = world.heartbeats().await;
@@ -434,7 +437,9 @@ async fn region_heartbeats_update_the_boundaries() {
         end_key: end.into(),
         ..ScanRegionsRequest::default()
     };
-    let (all, one, clipped) = (scan(0, ""), scan(1, ""), scan(10, "m"));
+    let all = scan(0, "");
+    let one = scan(1, "");
+    let clipped = scan(10, "m");
     let all = world.pd.scan_regions(all).await.unwrap().into_inner();
     let received = all.region_metas.iter().cloned().map(as_stored);
     assert_eq!(received.collect::<Vec<_>>(), [left.clone(), right.clone()]);
@@ -457,7 +462,8 @@ async fn region_heartbeats_update_the_boundaries() {
 async fn a_lookup_during_an_election_finds_the_next_leader() {
     let mut world = TestScheduler::new().await;
     let (first, whole) = world.bootstrap().await;
-    let (peer, second) = (world.alloc().await, store(world.alloc().await));
+    let peer = world.alloc().await;
+    let second = store(world.alloc().await);
     let header = world.header();
     let put = PutStoreRequest { header, store: Some(second.clone()) };
     world.pd.put_store(put).await.unwrap();
@@ -492,7 +498,8 @@ async fn a_lookup_during_an_election_finds_the_next_leader() {
 async fn a_lookup_between_the_heartbeats_of_a_split_finds_the_new_region() {
     let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
-    let (id, peer) = (world.alloc().await, world.alloc().await);
+    let id = world.alloc().await;
+    let peer = world.alloc().await;
     let left = region(whole.id, "", "m", 2, &[(whole.peers[0].id, store.id)]);
     let right = region(id, "m", "", 2, &[(peer, store.id)]);
     let (reports, mut answers) = world.heartbeats().await;
@@ -644,7 +651,8 @@ async fn calls_of_newer_clients_are_served() {
     let peer = [(whole.peers[0].id, store.id)];
     let pieces = [region(whole.id, "", "m", 2, &peer), region(99, "m", "", 2, &peer)];
     let said = |regions| ReportBatchSplitRequest { header: world.header(), regions };
-    let (right, wrong) = (said(pieces.to_vec()), said(pieces.iter().rev().cloned().collect()));
+    let right = said(pieces.to_vec());
+    let wrong = said(pieces.iter().rev().cloned().collect());
     let accepted = world.pd.report_batch_split(right).await.unwrap().into_inner();
     assert_eq!(accepted.header.unwrap().error, None);
     let refused = world.pd.report_batch_split(wrong).await.unwrap().into_inner();
@@ -681,7 +689,9 @@ async fn tools_find_their_paths_and_fields() {
     let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let mut report = world.report(whole.clone());
-    (report.keys_read, report.keys_written, report.bytes_written) = (700, 20, 4_000);
+    report.keys_read = 700;
+    report.keys_written = 20;
+    report.bytes_written = 4_000;
     let (reports, _answers) = world.heartbeats().await;
     reports.send(report).await.unwrap();
     while world.http("/pd/api/v1/region/id/2").await.1["read_keys"] != 700 {

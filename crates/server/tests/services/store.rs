@@ -465,7 +465,8 @@ async fn many_commands_share_one_stream() {
     assert!(matches!(&answers[&202], Some(Reply::Empty(empty)) if empty.test_id == 42));
     // Commands that complete together are answered in one frame.
     batch.send((300..400).map(|id| (id, Some(Command::RawGet(get(&context, "k7")))))).await;
-    let (mut answers, mut frames) = (0, 0);
+    let mut answers = 0;
+    let mut frames = 0;
     while answers < 100 {
         answers += batch.frames.next().await.expect("more to come").unwrap().request_ids.len();
         frames += 1;

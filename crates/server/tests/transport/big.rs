@@ -207,7 +207,8 @@ async fn a_large_region_is_sent_in_little_memory_without_an_election() {
     let target: Arc<dyn Engine> = Arc::new(target);
     let disk = Arc::new(FileDisk::open(&folder.path().join("snapshots")).unwrap());
     let held_max = Arc::new(AtomicU64::new(0));
-    let (seen, most) = (data.clone(), held_max.clone());
+    let seen = data.clone();
+    let most = held_max.clone();
     let disk = WatchedDisk::over(disk, move |write| {
         // The first write is a header, the others are chunks of the same size.
         let written = write.saturating_sub(1) * MIB;
@@ -226,7 +227,8 @@ async fn a_large_region_is_sent_in_little_memory_without_an_election() {
     // The majority of two peers includes the new one, so this waits for the snapshot.
     while !one.write().await {}
 
-    let (leader, follower) = (one.status().await.raft, two.status().await.raft);
+    let leader = one.status().await.raft;
+    let follower = two.status().await.raft;
     assert_eq!(leader.hard_state.term, before.hard_state.term);
     assert_eq!(leader.counters.campaigns, before.counters.campaigns);
     assert_eq!(follower.counters.campaigns, 0);

@@ -254,7 +254,8 @@ impl Peers for Counter {
         &self,
         request: Request<Streaming<FramesRequest>>,
     ) -> Result<Response<BoxStream<FramesResponse>>, Status> {
-        let (mut frames, Self(counts)) = (request.into_inner(), self.clone());
+        let mut frames = request.into_inner();
+        let Self(counts) = self.clone();
         let count = async move {
             while let Some(message) = frames.message().await? {
                 if message.greeting.is_none() {

@@ -39,7 +39,8 @@ pub(crate) fn peer(id: u64, at: u64) -> Peer {
 
 /// Envelope from store 1 to store `to`, for a region with a peer on each.
 pub(crate) fn envelope(region: u64, to: u64, body: Body) -> Envelope {
-    let (from, to) = (peer(region * 10 + 1, 1), peer(region * 10 + to, to));
+    let from = peer(region * 10 + 1, 1);
+    let to = peer(region * 10 + to, to);
     let node = |peer: Peer| NodeId::new(peer.id.get()).unwrap();
     let content = Content::Raft(Message { from: node(from), to: node(to), term: Term(2), body });
     Envelope::new(RegionId::new(region).unwrap(), from, to, Epoch::FIRST, content)
@@ -108,7 +109,8 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a store and registers its address.
     pub(crate) fn start(id: u64, address_book: &AddressBook, setup: NodeSetup) -> Self {
-        let (mailbox, bell) = (Mailbox::new(), Arc::new(MailboxSignal::default()));
+        let mailbox = Mailbox::new();
+        let bell = Arc::new(MailboxSignal::default());
         mailbox.set_waker(bell.clone());
         let NodeSetup { cluster, addresses, options, disk, clock } = setup;
         let me = LocalStore { cluster: ClusterId::new(cluster).unwrap(), store: store(id) };

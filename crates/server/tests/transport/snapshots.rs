@@ -51,7 +51,8 @@ fn snapshot(id: u64, index: u64, to: u64, view: &GeneratedView) -> OutgoingSnaps
 }
 
 fn ended(region: u64, to: u64, arrived: bool) -> Feedback {
-    let (region, to) = (RegionId::new(region).unwrap(), peer(region * 10 + to, to));
+    let to = peer(region * 10 + to, to);
+    let region = RegionId::new(region).unwrap();
     Feedback::SnapshotSent { region, to, arrived }
 }
 
@@ -104,7 +105,8 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
 /// One snapshot is stuck at the receiver's disk, and another waits for its slot.
 #[test]
 fn a_slow_receiver_pins_no_outdated_view() {
-    let (address_book, gate) = (AddressBook::default(), Gate::default());
+    let address_book = AddressBook::default();
+    let gate = Gate::default();
     let before = gate.clone();
     let disk = Arc::new(WatchedDisk::new(move |write| {
         if write == 10 {
@@ -216,7 +218,8 @@ async fn a_snapshot_waits_until_the_receiver_has_room() {
 fn of_two_senders_for_one_region_one_is_refused() {
     let address_book = AddressBook::default();
     let gate = Gate::default();
-    let (before_pair, first_write) = (gate.clone(), Gate::default());
+    let before_pair = gate.clone();
+    let first_write = Gate::default();
     first_write.open();
     let on_write = first_write.clone();
     let disk = Arc::new(WatchedDisk::new(move |_| on_write.pass()));
@@ -333,7 +336,9 @@ fn a_receiver_that_stalls_is_given_up() {
 fn messages(envelope: &Envelope, view: &GeneratedView) -> Vec<SendSnapshotRequest> {
     let id = SnapshotId { region: envelope.region, last: EntryId::new(Term(2), Index(17)) };
     let size = view.pairs * view.value_size as u64;
-    let (range, record, collected) = (KeyRange::ALL, Bytes::new(), Timestamp::ZERO);
+    let range = KeyRange::ALL;
+    let record = Bytes::new();
+    let collected = Timestamp::ZERO;
     let meta = SnapshotMeta { id, range, record, size, gc_watermark: collected };
     let mut builder = SnapshotBuilder::new(Arc::new(view.clone()), meta);
     let announcement = SendSnapshotRequest {

@@ -84,7 +84,8 @@ impl EtcdHistory {
     /// Adds events of the audit.
     pub fn audit(&mut self, events: &[Event], now: Moment) -> Checked {
         for events in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
-            let (found, last) = (revision_of(&events[0]), self.audited_revision());
+            let found = revision_of(&events[0]);
+            let last = self.audited_revision();
             if found != last + 1 {
                 return Err(format!("the audit got revision {found} after {last}"));
             }
@@ -115,7 +116,8 @@ impl EtcdHistory {
             }
             states.push(next);
         }
-        let (mut is_explained, mut unknown) = (vec![false; states.len()], Vec::new());
+        let mut is_explained = vec![false; states.len()];
+        let mut unknown = Vec::new();
         for call in &self.calls {
             let checked = match &call.result {
                 Ok((header, result)) => {
@@ -148,7 +150,8 @@ impl EtcdHistory {
         states: &[Versions],
         is_explained: &mut [bool],
     ) -> Checked {
-        let (revision, mut result) = (header.revision, result.clone());
+        let revision = header.revision;
+        let mut result = result.clone();
         model::strip_headers(&mut result);
         let states = states.get(..=revision as usize).ok_or("a revision without events")?;
         let (is_serializable, old) = read_options(&call.operation);

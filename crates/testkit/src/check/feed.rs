@@ -67,7 +67,8 @@ impl FeedCopy {
         let is_new = self.open.is_none() && !self.txns.contains_key(&start_ts);
         let is_continued = self.open == Some(start_ts) && self.last_commit_ts == commit_ts;
         ensure(is_new || is_continued, || format!("{start_ts} is repeated, or cuts another one"))?;
-        (self.last_commit_ts, self.open) = (commit_ts, (!txn.is_complete).then_some(start_ts));
+        self.last_commit_ts = commit_ts;
+        self.open = (!txn.is_complete).then_some(start_ts);
         let (_, keys) = self.txns.entry(start_ts).or_insert((commit_ts, Vec::new()));
         for KeyChange { key, value, old_value, .. } in &txn.changes {
             ensure(keys.last() < Some(key), || format!("the keys of {start_ts} are out of order"))?;

@@ -37,7 +37,9 @@ pub(super) fn check_step(
         return Ok(());
     };
     let stores = |region| Vec::from_iter(voters(region).map(StoreId::get));
-    let (id, from, to) = (after.id, stores(before), stores(after));
+    let id = after.id;
+    let from = stores(before);
+    let to = stores(after);
     Err(format!("region {id} moves its voters from stores {from:?} to {to:?}: {loss}"))
 }
 

@@ -271,7 +271,8 @@ impl PlacementModel {
         model.send_store_heartbeats();
         for number in 0..case.regions {
             let region = region(number);
-            let (leader, size_bytes) = (region.peers.first().copied(), case.region_mib * MIB);
+            let leader = region.peers.first().copied();
+            let size_bytes = case.region_mib * MIB;
             let keys = size_bytes / 1_024;
             model.report(RegionHeartbeat {
                 leader,

@@ -98,7 +98,8 @@ pub fn svg(case: &Case, result: &BalanceResult) -> String {
         for (store, line) in &lines {
             let hue = store.get() * 137 % 360;
             let point = |(at, value): &(f64, f64)| {
-                let (x, y) = (50.0 + 570.0 * at / seconds, top + 150.0 - 130.0 * value / max);
+                let x = 50.0 + 570.0 * at / seconds;
+                let y = top + 150.0 - 130.0 * value / max;
                 format!("{x:.1},{y:.1}")
             };
             let points: Vec<_> = line.iter().map(point).collect();

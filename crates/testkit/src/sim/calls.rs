@@ -163,7 +163,8 @@ mod tests {
     /// Calls a store and stores the reply; 999 on timeout.
     fn caller(calls: &RpcCalls<u64, u64>, time: &SimTime, result: &Arc<AtomicU64>) -> SimExecutor {
         let mut executor = SimExecutor::new(SimRng::from_seed(1));
-        let (result, clock) = (Arc::clone(result), time.clock());
+        let result = Arc::clone(result);
+        let clock = time.clock();
         let reply = calls.call(Host::Client(1), Host::store(1), 7);
         executor.start(Host::Client(1), "caller", async move {
             let reply = with_timeout(&clock, Duration::from_secs(1), reply).await;
@@ -174,7 +175,9 @@ mod tests {
 
     #[test]
     fn a_call_gets_one_reply() {
-        let (calls, time, result) = (RpcCalls::default(), SimTime::new(), Arc::default());
+        let calls = RpcCalls::default();
+        let time = SimTime::new();
+        let result = Arc::default();
         let mut executor = caller(&calls, &time, &result);
         while executor.poll_one().is_some() {}
         let call = calls.next_request().expect("a request is queued");
@@ -188,7 +191,9 @@ mod tests {
 
     #[test]
     fn a_call_that_times_out_is_cancelled() {
-        let (calls, time, result) = (RpcCalls::default(), SimTime::new(), Arc::default());
+        let calls = RpcCalls::default();
+        let time = SimTime::new();
+        let result = Arc::default();
         let mut executor = caller(&calls, &time, &result);
         while executor.poll_one().is_some() {}
         time.advance(time.next_at().expect("a timer is pending"));

@@ -328,7 +328,9 @@ mod tests {
     #[test]
     fn clocks_drift_from_the_true_time() {
         let time = SimTime::new();
-        let (accurate, fast, slow) = (time.clock(), time.clock(), time.clock());
+        let accurate = time.clock();
+        let fast = time.clock();
+        let slow = time.clock();
         fast.set_drift(100_000);
         slow.set_drift(-100_000);
         time.advance(after(10));

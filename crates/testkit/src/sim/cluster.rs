@@ -498,7 +498,8 @@ impl SimCluster {
     fn iterate(&mut self, position: usize, sim: &mut SimContext) {
         let now = self.time.now();
         let machine = &mut self.machines[position];
-        let (host, local) = (machine.host, machine.clock.now());
+        let host = machine.host;
+        let local = machine.clock.now();
         let process = machine.process.as_mut().expect("the process is running");
         let chunk_size = self.config.chunk_size;
         let has_ticked = local >= process.store.next_tick();
@@ -615,7 +616,8 @@ impl SimCluster {
         if is_command {
             self.running_commands.insert(call, (host, client));
         }
-        let (replies, spawner) = (Arc::clone(&self.replies), sim.executor.spawner(host));
+        let replies = Arc::clone(&self.replies);
+        let spawner = sim.executor.spawner(host);
         let CommandContext { region, peer, replica_read, .. } = request.target;
         let work = async move {
             let services = || services.as_ref().expect("members get only etcd's requests");

@@ -91,7 +91,8 @@ impl SimExecutor {
         let id = self.choose()?;
         self.shared.ready().remove(&id);
         let task = self.tasks.get_mut(&id).expect("only existing tasks are chosen");
-        let (owner, name) = (task.owner, task.name);
+        let owner = task.owner;
+        let name = task.name;
         let poll = task.future.as_mut().poll(&mut Context::from_waker(&task.waker));
         let is_done = poll == Poll::Ready(());
         if is_done {
@@ -285,7 +286,8 @@ mod tests {
         let (mut executor, log) = executor(1);
         let time = SimTime::new();
         let clock = time.clock();
-        let (sleep, record) = (clock.sleep(Duration::from_secs(3)), append(&log, 1));
+        let sleep = clock.sleep(Duration::from_secs(3));
+        let record = append(&log, 1);
         executor.start(Host::store(1), "sleeper", async move {
             sleep.await;
             record.await;

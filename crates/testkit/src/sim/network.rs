@@ -221,10 +221,8 @@ impl<M: Clone> SimNetwork<M> {
 
     fn schedule(&mut self, now: Moment, link: &LinkConditions, lane: Lane, delivery: Delivery<M>) {
         let mut due = now + self.rng.duration(&link.latency);
-        let (is_late, is_very_late) = (
-            self.rng.happens(link.delay_probability),
-            self.rng.happens(link.long_delay_probability),
-        );
+        let is_late = self.rng.happens(link.delay_probability);
+        let is_very_late = self.rng.happens(link.long_delay_probability);
         if is_late || is_very_late {
             let delay = if is_very_late { &link.long_delay } else { &link.delay };
             due = due + self.rng.duration(delay);

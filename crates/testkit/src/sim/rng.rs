@@ -91,7 +91,8 @@ impl SimRng {
 
     /// Draws a duration from `range`, in whole microseconds; returns the start of an empty range.
     pub fn duration(&mut self, range: &Range<Duration>) -> Duration {
-        let (start, end) = (micros(range.start), micros(range.end));
+        let start = micros(range.start);
+        let end = micros(range.end);
         Duration::from_micros(if start < end { self.number(start..end) } else { start })
     }
 

@@ -71,7 +71,8 @@ impl EventTrace {
         };
         line.clear();
         let micros = at.elapsed().as_micros();
-        let (seconds, rest) = (micros / 1_000_000, micros % 1_000_000);
+        let seconds = micros / 1_000_000;
+        let rest = micros % 1_000_000;
         write!(line, "{seconds:4}.{rest:06} {host:4} {event}")
             .expect("writing to a string succeeds");
         lines.hash.write(line.as_bytes());

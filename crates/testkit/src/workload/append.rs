@@ -199,7 +199,8 @@ impl Workload for Append {
 
 /// Writes one key, retrying until it is acknowledged or the workload stops.
 async fn write(client: &WorkloadClient, shared: &Shared, number: u64) {
-    let (index, key) = (client.number as usize, key(client.number, number));
+    let index = client.number as usize;
+    let key = key(client.number, number);
     let pair = (key.clone(), Value::from(format!("x {} {number} y", client.number)));
     let mut is_first = true;
     // The write counts as undetermined from now on, even if this future is dropped.

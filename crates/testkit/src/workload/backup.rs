@@ -104,7 +104,8 @@ async fn pause(client: &mut WorkloadClient, ms_max: u64) {
 
 /// Reads the keys that were restored under a prefix, or the original ones.
 async fn read(client: &WorkloadClient, under: &str) -> (Timestamp, Pairs) {
-    let (cluster, range) = (cluster(client), KeyRange::prefix(format!("{under}{PREFIX}")));
+    let cluster = cluster(client);
+    let range = KeyRange::prefix(format!("{under}{PREFIX}"));
     loop {
         if let Ok(ts) = cluster.timestamp().await
             && let Ok(pairs) = cluster.snapshot(ts).scan(range.clone(), usize::MAX).await
@@ -241,7 +242,8 @@ impl BackupWorkload {
         create_full(&job).await?;
         while !self.is_stopped() {
             let mut log = job.start_log(HOLD, HOLD, None).await?;
-            let (clock, lifetime) = (client.clock.clone(), up_to_ms(&mut client, 6_000));
+            let clock = client.clock.clone();
+            let lifetime = up_to_ms(&mut client, 6_000);
             let run = async {
                 while !self.is_stopped() {
                     self.advance(&job, &mut log).await?;
@@ -290,7 +292,8 @@ impl BackupWorkload {
         let prefix = format!("restore{}/", self.lock().restores);
         let rewrite = Some(PrefixRewrite { from: Value::new(), to: prefix.clone().into() });
         let request = RestoreRequest { at: Some(at), rewrite, ..Default::default() };
-        let (job, lifetime) = (self.job(client).await?, up_to_ms(client, 500));
+        let job = self.job(client).await?;
+        let lifetime = up_to_ms(client, 500);
         let planned = job.plan_restore(&request).await?;
         let report = match with_timeout(&*client.clock, lifetime, job.restore(&request)).await {
             Some(restored) => restored?,
@@ -404,7 +407,9 @@ fn compare(what: &str, found: &Pairs, expected: &Pairs) -> Result<(), Box<dyn Er
     match found.keys().chain(expected.keys()).find(|key| found.get(key) != expected.get(key)) {
         None => Ok(()),
         Some(key) => {
-            let (found, expected, key) = (found.get(key), expected.get(key), key.escaped());
+            let found = found.get(key);
+            let expected = expected.get(key);
+            let key = key.escaped();
             Err(format!("{what} has {found:?} at {key}, instead of {expected:?}").into())
         }
     }

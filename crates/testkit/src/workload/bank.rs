@@ -188,7 +188,8 @@ impl Workload for Bank {
     }
 
     fn client(&self, client: WorkloadClient) -> ClientTask {
-        let (shared, pause) = (self.shared.clone(), self.options.pause.clone());
+        let shared = self.shared.clone();
+        let pause = self.options.pause.clone();
         let mut bank_client = BankClient { client, shared };
         if bank_client.client.number >= self.options.clients {
             return Box::pin(async move { bank_client.consume_feed().await });
@@ -374,8 +375,10 @@ impl BankClient {
         let rng = &mut self.client.rng;
         let from = rng.number(0..self.shared.accounts);
         let to = (from + rng.number(1..self.shared.accounts)) % self.shared.accounts;
-        let (is_locked, amount) = (rng.happens(Probability::percent(40)), rng.number(1..12));
-        let (keys, mut balances) = ([account(from), account(to)], Vec::new());
+        let is_locked = rng.happens(Probability::percent(40));
+        let amount = rng.number(1..12);
+        let keys = [account(from), account(to)];
+        let mut balances = Vec::new();
         if is_locked && rng.happens(Probability::percent(50)) {
             // Locks both at once; the values are read below.
             txn.batch_get_for_update(keys.to_vec()).await.map_err(drop)?;

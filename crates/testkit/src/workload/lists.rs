@@ -223,7 +223,8 @@ impl ListClient {
         } else {
             txn.scan(range, limit).await
         };
-        let (pairs, mut seen) = (pairs.map_err(|_| NotCommitted)?, 0);
+        let pairs = pairs.map_err(|_| NotCommitted)?;
+        let mut seen = 0;
         for key in keys {
             let value = pairs.iter().find(|pair| pair.key == key).map(|pair| &pair.value);
             record.reads.push((key, decode_list(value)));
@@ -248,7 +249,8 @@ impl ListClient {
             .map_err(|_| NotCommitted)?;
         let mut txn = txn.with_commit_modes(self.client.random_commit_modes());
         let locks = self.client.rng.happens(Probability::percent(30));
-        let (first, generation) = (self.client.rng.number(0..LISTS), self.shared.first_list());
+        let first = self.client.rng.number(0..LISTS);
+        let generation = self.shared.first_list();
         // Only a serializable transaction may combine its snapshot with the latest values.
         let may_scan = is_variant && (!locks || level == Some(IsolationLevel::Serializable));
         if may_scan && self.client.rng.happens(Probability::percent(40)) {

@@ -274,7 +274,8 @@ impl ManualLargeTxn {
     pub(super) async fn heartbeat(&mut self) -> Result<(), LargeTxnError> {
         let Some(primary) = self.primary.clone() else { return Ok(()) };
         let Ok(min_commit_ts) = self.txn_client.timestamp().await else { return Ok(()) };
-        let (start_ts, advise_ttl_ms) = (self.start_ts, self.ttl_ms());
+        let start_ts = self.start_ts;
+        let advise_ttl_ms = self.ttl_ms();
         let request = Heartbeat { primary, start_ts, advise_ttl_ms, min_commit_ts };
         match self.request(LargeTxnRequest::Heartbeat(request)).await {
             Ok(Ok(_)) => self.broadcast_status(Some(min_commit_ts)).await,

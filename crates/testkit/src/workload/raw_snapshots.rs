@@ -91,7 +91,8 @@ impl RawSnapshotWorkload {
     async fn follow_feed(&self, client: &WorkloadClient) {
         let cluster = client.kv.txn_client().expect("the cluster has the real client");
         let mut feed = cluster.watch_raw("", KeyRange::ALL, READER_PAUSE.end);
-        let (mut copy, mut before) = (<[BTreeSet<u64>; WRITERS]>::default(), [0; WRITERS]);
+        let mut copy = <[BTreeSet<u64>; WRITERS]>::default();
+        let mut before = [0; WRITERS];
         loop {
             match feed.next().await {
                 Ok(Some(FeedEvent::Commit(commit))) => {
@@ -116,7 +117,8 @@ impl RawSnapshotWorkload {
         let mut state = self.lock();
         state.checked += 1;
         for (writer, numbers) in sequences.iter().enumerate() {
-            let (count, last) = (numbers.len() as u64, numbers.last().copied().unwrap_or(0));
+            let count = numbers.len() as u64;
+            let last = numbers.last().copied().unwrap_or(0);
             let allowed = before[writer]..=after[writer] + 1;
             if count != last || !allowed.contains(&last) {
                 state.violation = Some(format!(
@@ -132,7 +134,8 @@ impl RawSnapshotWorkload {
 async fn read_sequences(
     snapshot: &RawSnapshot,
 ) -> Result<[BTreeSet<u64>; WRITERS], RawSnapshotError> {
-    let (mut sequences, mut rest) = (<[BTreeSet<u64>; WRITERS]>::default(), KeyRange::ALL);
+    let mut sequences = <[BTreeSet<u64>; WRITERS]>::default();
+    let mut rest = KeyRange::ALL;
     loop {
         let page = snapshot.scan_page("", &rest).await?;
         let Some(last) = page.last() else { return Ok(sequences) };

@@ -147,7 +147,8 @@ impl Workload for SchedulerWorkload {
     }
 
     fn client(&self, mut client: WorkloadClient) -> ClientTask {
-        let (observations, is_stopped) = (self.observations.clone(), self.is_stopped.clone());
+        let observations = self.observations.clone();
+        let is_stopped = self.is_stopped.clone();
         Box::pin(async move {
             while !is_stopped.load(Ordering::Relaxed) {
                 let roll = client.rng.number(0..100);

@@ -102,7 +102,8 @@ proptest! {
     ) {
         let kinds = [WriteKind::Put, WriteKind::Delete, WriteKind::Lock, WriteKind::Rollback];
         let mut merged = CompactionGc::new(Timestamp(safe_point));
-        let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
+        let mut before = BTreeMap::new();
+        let mut after = BTreeMap::new();
         for (&ts, &(kind, is_long, is_merged)) in records.iter().rev() {
             let write = write(kinds[usize::from(kind)], ts - 1, is_long);
             let stored = Key::from("key").encode().append_ts(Timestamp(ts));

@@ -163,7 +163,8 @@ impl<'a> Scanner<'a> {
 
     /// Reads the value of the current key.
     fn read(&mut self) -> Result<KeyResult<Option<Bytes>>, TxnError> {
-        let (rules, version) = (self.rules, self.mode.version);
+        let rules = self.rules;
+        let version = self.mode.version;
         if let Some((locked, record)) = self.locks.as_ref().and_then(Cursor::current)
             && *locked == self.key
             && let Some((key, lock)) = decode_lock_entry(locked, record)?
@@ -181,7 +182,8 @@ impl<'a> Scanner<'a> {
             }
         }
         if rules.isolation == Isolation::ReadCommittedCheckTs {
-            let (key, encoded) = (self.user_key()?, self.encoded());
+            let key = self.user_key()?;
+            let encoded = self.encoded();
             if let Err(refusal) =
                 rules.check_newer_records(&self.reader, &key, &encoded, version)?
             {
@@ -222,7 +224,8 @@ impl<'a> Scanner<'a> {
 
     /// Skips records of the key that are too new, and stops at the next key.
     fn skip_to_version(&mut self) -> Result<(), TxnError> {
-        let (key, version) = (&self.key, self.mode.version);
+        let key = &self.key;
+        let version = self.mode.version;
         let is_reached = |record: &[u8]| match codec::split_timestamp_desc(record) {
             Ok((user_key, commit_ts)) => user_key != key || commit_ts <= version,
             // The error is reported when the record is read.

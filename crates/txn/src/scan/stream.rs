@@ -81,7 +81,8 @@ fn fill(
     size: usize,
     pairs: &mut Vec<(Bytes, Bytes)>,
 ) -> Result<KeyResult<bool>, TxnError> {
-    let (before, mut bytes) = (pairs.len(), 0);
+    let before = pairs.len();
+    let mut bytes = 0;
     loop {
         match scanner.next()? {
             None => return Ok(Ok(false)),

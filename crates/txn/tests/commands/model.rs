@@ -383,7 +383,8 @@ fn model_check_status(key: &mut ModelKey, request: &CheckStatus) -> StepResult {
             key.add_rollback(txn, true);
             return StepResult::RolledBack;
         }
-        let (min, caller) = (lock.min_commit_ts, request.caller_start_ts);
+        let min = lock.min_commit_ts;
+        let caller = request.caller_start_ts;
         if !min.is_zero() && caller != Timestamp::MAX && caller >= min {
             lock.min_commit_ts = caller.next().max(request.current_ts);
         }

@@ -98,7 +98,8 @@ impl World {
                 self.check_locked(txn, is_shared, locked);
             }
             Step::Unlock { txn } => {
-                let (keys, start_ts) = (vec![key()], Timestamp(txn));
+                let keys = vec![key()];
+                let start_ts = Timestamp(txn);
                 let request = PessimisticRollback { keys, start_ts, for_update_ts: now };
                 self.apply(pessimistic_rollback(&*view, &request))
                     .expect("a pessimistic rollback is never refused");
@@ -122,7 +123,8 @@ impl World {
             }
             Step::Commit { txn } => {
                 if self.holders.get(&txn).is_some_and(|own| own.is_prewritten) {
-                    let (keys, start_ts) = (vec![key()], Timestamp(txn));
+                    let keys = vec![key()];
+                    let start_ts = Timestamp(txn);
                     let request = Commit { keys, start_ts, commit_ts: now };
                     self.apply(commit(&*view, &request)).expect("the lock is held");
                     self.end(txn, true);

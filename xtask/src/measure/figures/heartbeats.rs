@@ -25,7 +25,8 @@ pub(super) fn measure(scheduler: &str, time: Duration) -> Result<Value> {
     );
     let request = [head.as_bytes(), &[0, 0, 0, 0, message.len() as u8], &message].concat();
     let mut socket = BufReader::new(TcpStream::connect(scheduler)?);
-    let (start, mut latencies) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut latencies = Vec::new();
     while start.elapsed() < time {
         let sent = Instant::now();
         socket.get_mut().write_all(&request)?;

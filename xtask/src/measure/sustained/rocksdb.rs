@@ -20,7 +20,8 @@ pub(super) fn measure(
     has_blobs: bool,
     folder: &Path,
 ) -> Result<SustainedRun> {
-    let (keys, cache) = (plan.keys(size), plan.memory_mib << 19);
+    let keys = plan.keys(size);
+    let cache = plan.memory_mib << 19;
     let written = || written_bytes(folder);
     let run = |more: &str| -> Result<(String, f64)> {
         let flags = format!(
@@ -28,7 +29,8 @@ pub(super) fn measure(
              --enable_blob_files={has_blobs} --enable_blob_garbage_collection={has_blobs} \
              --min_blob_size=1024 {more}"
         );
-        let (mut command, before) = (Command::new("db_bench"), written()?);
+        let mut command = Command::new("db_bench");
+        let before = written()?;
         let output = kiva_launcher::output(command.args(flags.split(' ')).current_dir(folder));
         Ok((output.context("db_bench is in Debian's package rocksdb-tools")?, written()? - before))
     };

@@ -165,7 +165,8 @@ fn a_conflict_wins_over_the_word_that_comes_with_it() {
 /// Covers 2B-err-to-pb: each kind of region error sets its own field and no other.
 #[test]
 fn each_refusal_of_a_region_has_a_field_of_its_own() {
-    let (region, store) = (RegionId::new(2).unwrap(), StoreId::new(4).unwrap());
+    let region = RegionId::new(2).unwrap();
+    let store = StoreId::new(4).unwrap();
     let leader = Peer { id: PeerId::new(3).unwrap(), store, role: PeerRole::Voter };
     let epoch = Epoch { conf_ver: 5, version: 6 };
     let here = Region { id: region, range: KeyRange::ALL, epoch, peers: vec![leader] };

@@ -15,7 +15,9 @@ fn requests_decode_to_themselves() {
     for_each_seed(|s| {
         let pair = |s: &mut Samples| PutPair { key: s.key(), value: s.bytes(), ttl_s: s.number() };
         let ranges = |s: &mut Samples| s.list(|s| (s.key(), s.key()));
-        let (limit, key_only, order) = (s.below(99), s.flag(), decode_order(s.flag()));
+        let limit = s.below(99);
+        let key_only = s.flag();
+        let order = decode_order(s.flag());
         round_trip!(RawGet { cf: s.text(), key: s.key() });
         round_trip!(RawGetTtl { cf: s.text(), key: s.key() });
         round_trip!(RawBatchGet { cf: s.text(), keys: s.list(Samples::key) });
@@ -26,7 +28,8 @@ fn requests_decode_to_themselves() {
         round_trip!(RawScan { cf: s.text(), start: s.key(), end: s.key(), limit, key_only, order });
         round_trip!(RawBatchScan { cf: s.text(), ranges: ranges(s), limit, key_only, order });
         round_trip!(RawChecksum { algorithm: s.below(3) as i32, ranges: ranges(s) });
-        let (expected, value) = (s.maybe(Samples::bytes), s.maybe(Samples::bytes));
+        let expected = s.maybe(Samples::bytes);
+        let value = s.maybe(Samples::bytes);
         let ttl_s = value.as_ref().map_or(0, |_| s.number());
         round_trip!(RawCompareAndSwap { cf: s.text(), key: s.key(), expected, value, ttl_s });
         let put = RawBatchPut { cf: s.text(), pairs: s.list(pair), for_cas: s.flag() };
@@ -70,7 +73,8 @@ fn an_empty_value_is_a_value() {
 #[test]
 fn ttls_are_none_one_for_all_or_one_for_each() {
     let lives = |ttls: &[u64]| {
-        let (pairs, ttls) = (vec![KvPair::default(); 2], ttls.to_vec());
+        let pairs = vec![KvPair::default(); 2];
+        let ttls = ttls.to_vec();
         let put = RawBatchPut::decode(RawBatchPutRequest { pairs, ttls, ..Default::default() });
         put.map(|put| put.pairs.iter().map(|pair| pair.ttl_s).collect::<Vec<_>>())
     };

@@ -154,7 +154,9 @@ pub(super) async fn verify(
     bar.finish();
     let report = report.map_err(exit::from_backup)?;
     let problems: Vec<_> = report.problems.iter().map(ToString::to_string).collect();
-    let (time, files, records) = (format_time(report.timestamp), report.files, report.records);
+    let time = format_time(report.timestamp);
+    let files = report.files;
+    let records = report.records;
     if out.is_json() {
         out.object(&json!({
             "timestamp": report.timestamp.0,

@@ -51,7 +51,8 @@ pub(super) async fn run(
     if args.interval.is_zero() || args.hold <= args.interval {
         return Err(CliError::usage("--interval must be above 0, and --hold longer than it"));
     }
-    let (location, bar) = (args.location.open()?, StageBar::hidden());
+    let location = args.location.open()?;
+    let bar = StageBar::hidden();
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
     let mut log = job
@@ -124,7 +125,8 @@ fn stopped(error: BackupError) -> CliError {
 }
 
 fn report(log: &LogBackup<'_>, records: u64, out: &mut Output) -> Result<(), CliError> {
-    let (checkpoint, time) = (log.checkpoint(), format_time(log.checkpoint()));
+    let checkpoint = log.checkpoint();
+    let time = format_time(log.checkpoint());
     let object = json!({ "timestamp": checkpoint.0, "time": time, "records": records });
     out.answer(&object, || format!("logged up to {time}: {}", counted(records, "change")))?;
     Ok(out.flush()?)

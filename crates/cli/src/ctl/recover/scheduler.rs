@@ -109,7 +109,8 @@ pub(super) fn run_scheduler(
     spinner.finish_and_clear();
     let mut store = read.map_err(exit::from_scheduler_recovery)?;
     store.replicas = args.replicas.unwrap_or(store.replicas);
-    let (ident, replicas) = (store.ident, store.replicas);
+    let ident = store.ident;
+    let replicas = store.replicas;
     let latest = Some(store.latest_ts()).filter(|ts| !ts.is_zero());
     let plan = json!({
         "kind": "plan",

@@ -59,7 +59,8 @@ pub(super) async fn statements(
     }
     // The caller may rely on what it reads, so nothing is committed after a lost answer.
     out.set_on_error(OnOutputError::Stop);
-    let (mut number, mut has_writes) = (0, false);
+    let mut number = 0;
+    let mut has_writes = false;
     while let Some(line) = blocking(read_line).await? {
         number += 1;
         let executed = match parse(&line) {

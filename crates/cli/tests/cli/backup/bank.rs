@@ -23,7 +23,8 @@ async fn transfer(client: &Client, turn: u64) -> Result<(), Box<dyn Error>> {
     let [from, to] = [from, to].map(|account| format!("bank/{account:02}"));
     let mut txn = client.begin().await?;
     let Some(has) = txn.get(from.clone()).await?.as_ref().map(balance) else { return Ok(()) };
-    let (amount, had) = (has.min(300), txn.get(to.clone()).await?.as_ref().map_or(0, balance));
+    let amount = has.min(300);
+    let had = txn.get(to.clone()).await?.as_ref().map_or(0, balance);
     txn.put(to, (had + amount).to_string());
     match has - amount {
         0 => txn.delete(from),
@@ -47,7 +48,8 @@ async fn observe(site: &Site, moments: &mut Vec<(Timestamp, Pairs)>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_of_a_bank_is_restored_also_after_a_crash_of_the_log() {
-    let (source, target) = (Site::start("3", "1").await, Site::start("1", "1").await);
+    let source = Site::start("3", "1").await;
+    let target = Site::start("1", "1").await;
     let (_folder, url) = folder();
     source.ctl("region split --mode txn bank/07 bank/14").done();
     commit(&source.client, "bank/00", TOTAL.to_string()).await;

@@ -7,7 +7,8 @@ use crate::etcd::eventually;
 
 #[tokio::test]
 async fn a_destroyed_range_is_in_the_next_backup_and_in_the_feed() {
-    let (site, (_folder, location)) = (Site::start("1", "1").await, folder());
+    let site = Site::start("1", "1").await;
+    let (_folder, location) = folder();
     for key in ["a/1", "a/2", "a/3", "a/4"] {
         commit(&site.client, key, "old").await;
     }
@@ -29,7 +30,8 @@ async fn a_destroyed_range_is_in_the_next_backup_and_in_the_feed() {
 
 #[tokio::test]
 async fn the_log_has_rules_and_settings_and_the_target_keeps_its_own() {
-    let (source, (_folder, location)) = (Site::start("1", "1").await, folder());
+    let source = Site::start("1", "1").await;
+    let (_folder, location) = folder();
     source.ctl("config set merges-max 3").done();
     source.json(&format!("backup create {location}"));
     let _log = source.spawn(&format!("backup log {location} --interval 100ms"));
@@ -52,7 +54,8 @@ async fn the_log_has_rules_and_settings_and_the_target_keeps_its_own() {
 
 #[tokio::test]
 async fn a_restore_lists_its_changes_and_lowers_replication_only_on_request() {
-    let (source, (_folder, location)) = (Site::start("1", "2").await, folder());
+    let source = Site::start("1", "2").await;
+    let (_folder, location) = folder();
     for command in [
         "config set replicas 1",
         "config set gc-life-ms 777000",
@@ -84,8 +87,10 @@ async fn a_restore_lists_its_changes_and_lowers_replication_only_on_request() {
 
 #[tokio::test]
 async fn the_log_has_raw_keys_on_request_and_stores_only_what_differs() {
-    let (site, (_folder, location)) = (Site::start("1", "1").await, folder());
-    let (raw, create) = (site.client.raw(), format!("backup create {location} --raw --prefix k"));
+    let site = Site::start("1", "1").await;
+    let (_folder, location) = folder();
+    let raw = site.client.raw();
+    let create = format!("backup create {location} --raw --prefix k");
     let pair = |number| KvPair { key: format!("k{number:04}").into(), value: "old".into() };
     raw.batch_put((0..3_000).map(pair).collect(), Default::default()).await.unwrap();
     site.json(&create);
@@ -93,8 +98,8 @@ async fn the_log_has_raw_keys_on_request_and_stores_only_what_differs() {
         site.spawn(&format!("backup log {location} --interval 100ms --raw-interval 100ms"));
     let plan = format!("restore {location} --dry-run --to-prefix x");
     let copied = async || {
-        let (pairs, now) =
-            (raw_pairs(&site.client, "").await, site.client.timestamp().await.unwrap());
+        let pairs = raw_pairs(&site.client, "").await;
+        let now = site.client.timestamp().await.unwrap();
         let is_later = |plan: &serde_json::Value| plan["raw_timestamp"].as_u64() > Some(now.0);
         (eventually(async || Some(site.json(&plan)).filter(is_later)).await, pairs)
     };

@@ -13,7 +13,8 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test]
 async fn all_keys_are_restored_into_a_cluster_of_another_size_with_an_earlier_clock() {
-    let (source, target) = (Site::start("1", "1").await, Site::start("2", "1").await);
+    let source = Site::start("1", "1").await;
+    let target = Site::start("2", "1").await;
     let (_folder, url) = folder();
     let now = source.client.timestamp().await.expect("ready");
     let ahead = Timestamp::new(now.physical_ms() + 3_600_000, 0);
@@ -49,15 +50,18 @@ async fn all_keys_are_restored_into_a_cluster_of_another_size_with_an_earlier_cl
     target.fails(&format!("restore {url} --txn --prefix user:"), 1, "such as \"user:104\"");
     let moved = target.json(&format!("restore {url} --txn --prefix user: --to-prefix old:"));
     assert_eq!(moved["keys"], 2);
-    let (old, users) = (txn_pairs(&target.client, "old:"), txn_pairs(&source.client, "user:"));
+    let old = txn_pairs(&target.client, "old:");
+    let users = txn_pairs(&source.client, "user:");
     assert_eq!(old.await.1, users.await.1);
     target.fails(&format!("backup create {url} --incremental"), 1, "is of another cluster");
 }
 
 #[tokio::test]
 async fn keyspaces_ttls_and_the_keys_of_a_database_are_restored_with_the_right_key_only() {
-    let (source, target) = (Site::start("1", "2").await, Site::start("1", "2").await);
-    let ((_folder, url), (_keys, keys)) = (folder(), folder());
+    let source = Site::start("1", "2").await;
+    let target = Site::start("1", "2").await;
+    let (_folder, url) = folder();
+    let (_keys, keys) = folder();
     for (name, digit) in [("right", "1"), ("wrong", "2")] {
         fs::write(format!("{keys}/{name}"), digit.repeat(64) + "\n").expect("writable");
     }
@@ -124,7 +128,8 @@ async fn keyspaces_ttls_and_the_keys_of_a_database_are_restored_with_the_right_k
 
 #[tokio::test]
 async fn raw_keys_are_as_of_the_moment_of_the_backup() {
-    let (site, (_folder, url)) = (Site::start("2", "1").await, folder());
+    let site = Site::start("2", "1").await;
+    let (_folder, url) = folder();
     site.ctl("region split --mode raw a/2 a/3").done();
     let raw = site.client.raw();
     for (key, size) in [("a/1", 1), ("a/2", 300), ("a/3", 1)] {

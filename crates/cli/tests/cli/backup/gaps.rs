@@ -34,7 +34,8 @@ async fn a_recovered_scheduler_demands_a_full_backup_and_resets_feeds() {
     site.destroy_range("a/2", "a/3").await;
     store.signal(Signal::TERM);
     site.server.kill();
-    let (from, new) = (dir.path("store"), dir.path("new"));
+    let from = dir.path("store");
+    let new = dir.path("new");
     kiva(&["ctl", "recover", "scheduler", "--from-store", &from, "--data-dir", &new, "--yes"])
         .done();
 

@@ -21,7 +21,8 @@ async fn two_regions() -> Site {
 
 #[tokio::test]
 async fn a_running_backup_keeps_its_versions_and_a_killed_one_does_not_exist() {
-    let (site, (_folder, url)) = (two_regions().await, folder());
+    let site = two_regions().await;
+    let (_folder, url) = folder();
     let ts = site.client.timestamp().await.expect("ready");
     let mut backup = site.spawn(&format!("backup create {url} --at {ts} {SLOWLY}"));
     let is_data = |path: &std::path::PathBuf| path.extension().is_some_and(|it| it == "data");
@@ -46,7 +47,8 @@ async fn a_running_backup_keeps_its_versions_and_a_killed_one_does_not_exist() {
 
 #[tokio::test]
 async fn a_killed_backup_resumes_as_of_its_own_moment() {
-    let (site, (_folder, url)) = (two_regions().await, folder());
+    let site = two_regions().await;
+    let (_folder, url) = folder();
     let with_ending = |ending: &str| {
         Vec::from_iter(
             files_below(&url).into_iter().filter(|it| it.to_string_lossy().ends_with(ending)),
@@ -69,7 +71,8 @@ async fn a_killed_backup_resumes_as_of_its_own_moment() {
 
 #[tokio::test]
 async fn a_hold_keeps_the_versions_for_an_incremental_backup_until_it_is_released() {
-    let (site, (_folder, url)) = (two_regions().await, folder());
+    let site = two_regions().await;
+    let (_folder, url) = folder();
     let ts = timestamp_of(&site.json(&format!("backup create {url} --hold 1h")));
     assert_eq!(site.collect_up_to(ts).await, ts);
     site.ctl(&format!("backup release {url}")).done();
@@ -80,7 +83,8 @@ async fn a_hold_keeps_the_versions_for_an_incremental_backup_until_it_is_release
 
 #[tokio::test]
 async fn a_killed_restore_is_unfinished_until_the_same_command_has_verified_it() {
-    let (site, (_folder, url)) = (two_regions().await, folder());
+    let site = two_regions().await;
+    let (_folder, url) = folder();
     site.ctl(&format!("backup create {url}")).done();
     let unfinished = || site.json("cluster")["unfinished_restore"].clone();
     let interrupt = async |command: &str| {

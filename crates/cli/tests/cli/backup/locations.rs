@@ -15,7 +15,8 @@ async fn two_keys() -> Site {
 
 #[tokio::test]
 async fn a_partial_backup_does_not_take_over_a_location() {
-    let (site, (_folder, url)) = (two_keys().await, folder());
+    let site = two_keys().await;
+    let (_folder, url) = folder();
     let nightly = site.json(&format!("backup create {url}"));
     site.fails(&format!("backup create {url} --prefix orders/"), 0, "begins the series");
     assert!(site.ctl(&format!("backup list {url}")).done().contains("full, some keys"));
@@ -32,7 +33,8 @@ async fn a_partial_backup_does_not_take_over_a_location() {
 
 #[tokio::test]
 async fn expiry_keeps_the_last_backup_that_has_its_files() {
-    let (site, (_folder, url)) = (two_keys().await, folder());
+    let site = two_keys().await;
+    let (_folder, url) = folder();
     let names = [(); 3].map(|()| site.json(&format!("backup create {url}"))["name"].clone());
     let latest = files_below(format!("{url}/{}", names[2].as_str().expect("a name")));
     let data = latest.iter().find(|file| file.extension().is_some_and(|it| it == "data"));
@@ -44,12 +46,14 @@ async fn expiry_keeps_the_last_backup_that_has_its_files() {
 
 #[tokio::test]
 async fn a_log_shows_in_the_status_and_ends_when_its_location_is_gone() {
-    let (site, (_folder, parent)) = (two_keys().await, folder());
-    let (url, moved) = (format!("{parent}/share"), format!("{parent}/moved"));
+    let site = two_keys().await;
+    let (_folder, parent) = folder();
+    let url = format!("{parent}/share");
+    let moved = format!("{parent}/moved");
     site.client.raw().put("raw", "value").await.expect("ready");
     let base = site.json(&format!("backup create {url}"));
-    let (name, base_ms) =
-        (base["name"].as_str().expect("a name"), timestamp_of(&base).physical_ms());
+    let name = base["name"].as_str().expect("a name");
+    let base_ms = timestamp_of(&base).physical_ms();
     let mut log = site.spawn(&format!("backup log {url} --interval 100ms"));
     let status = || -> serde_json::Value {
         serde_json::from_str(&site.ctl("status --json").stdout).expect("a document")

@@ -6,7 +6,8 @@ use crate::process::Server;
 #[tokio::test]
 async fn keys_and_users_are_restored_and_stay_protected() {
     let [source, target] = [0; 2].map(|_| Server::playground(&["--stores", "1"]));
-    let (old, new) = (Etcd::connect(&source.address).await, Etcd::connect(&target.address).await);
+    let old = Etcd::connect(&source.address).await;
+    let new = Etcd::connect(&target.address).await;
     for name in ["a/1", "a/2", "a/3", "a/own"] {
         old.put(name, vec![7; 700_000]).await;
     }

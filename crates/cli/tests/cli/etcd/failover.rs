@@ -116,7 +116,8 @@ async fn a_lease_expires_under_the_next_leader() {
     let mut members = Members::start(3, "");
     let [leader, follower, _] = members.roles().await;
     let etcd = members.client(follower).await;
-    let (short, long) = (etcd.grant(5).await, etcd.grant(600).await);
+    let short = etcd.grant(5).await;
+    let long = etcd.grant(600).await;
     let mut watches = etcd.watch(watch(prefix("k"), 0)).await;
     let leased = |name, lease| put(PutRequest { lease, ..pair(name, "") });
     etcd.txn(all_of([leased("k1", short), leased("k2", short), leased("k3", long)])).await;

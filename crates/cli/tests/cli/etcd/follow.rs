@@ -30,7 +30,8 @@ async fn a_takeover_under_writes_keeps_every_revision_and_lease() {
     let (source, old) = Members::one("").await;
     old.put("before", "").await;
     let mut members = Members::start(3, &format!("--follow http://{}", source.address(0)));
-    let [kept, revoked] = [old.grant(600).await, old.grant(600).await];
+    let kept = old.grant(600).await;
+    let revoked = old.grant(600).await;
     for (name, lease) in [("kept", kept), ("revoked", revoked)] {
         old.try_put(PutRequest { lease, ..pair(name, "") }).await.unwrap();
     }
@@ -41,7 +42,8 @@ async fn a_takeover_under_writes_keeps_every_revision_and_lease() {
     assert!(error(new.try_put(pair("early", "")).await).1.contains("follows etcd"));
     assert!(error(new.try_range(key("before")).await).1.contains("follows etcd"));
 
-    let (unused, last) = (old.grant(700).await, Cell::new(0));
+    let unused = old.grant(700).await;
+    let last = Cell::new(0);
     let write = async {
         while let Ok(revision) = old.try_put(pair("busy", "")).await {
             last.set(revision);

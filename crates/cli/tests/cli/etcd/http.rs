@@ -21,7 +21,8 @@ fn send(address: &str, line: &str, body: &str) -> (u16, BufReader<TcpStream>) {
 }
 
 pub(super) fn call(address: &str, line: &str, body: &str) -> (u16, Value) {
-    let ((status, mut reader), mut text) = (send(address, line, body), String::new());
+    let (status, mut reader) = send(address, line, body);
+    let mut text = String::new();
     reader.read_to_string(&mut text).unwrap();
     (status, serde_json::from_str(&text).unwrap_or(text.into()))
 }
@@ -93,10 +94,12 @@ fn a_websocket_carries_streams_and_single_calls() {
 #[test]
 fn only_pages_of_the_named_origins_use_the_gateway() {
     let members = Members::start(1, "--cors https://app.example/");
-    let (address, key) = (members.address(0), r#"{"key":"YQ=="}"#);
+    let address = members.address(0);
+    let key = r#"{"key":"YQ=="}"#;
     for (origin, is_named) in [("https://app.example", true), ("https://app.example.org", false)] {
         for (method, body) in [("OPTIONS", ""), ("POST", key)] {
-            let (mut socket, mut text) = (TcpStream::connect(&address).unwrap(), String::new());
+            let mut socket = TcpStream::connect(&address).unwrap();
+            let mut text = String::new();
             let headers = format!("origin: {origin}\r\ncontent-length: {}", body.len());
             let request = format!("{method} /v3/kv/range HTTP/1.0\r\n{headers}\r\n\r\n{body}");
             socket.write_all(request.as_bytes()).and(socket.read_to_string(&mut text)).unwrap();
@@ -123,7 +126,8 @@ fn the_flags_for_streams_and_keepalive_take_effect() {
     let mut received = Vec::new();
     socket.read_to_end(&mut received).expect("the server closes a connection that does not answer");
 
-    let (mut frames, mut rest) = (Vec::new(), &received[..]);
+    let mut frames = Vec::new();
+    let mut rest = &received[..];
     while let Some((header, after)) = rest.split_first_chunk::<9>() {
         let payload;
         (payload, rest) = after.split_at(header[2].into());

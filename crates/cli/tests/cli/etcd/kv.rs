@@ -148,7 +148,8 @@ async fn a_million_keys_are_listed_and_deleted_at_once() {
     let (_members, etcd) = Members::one("--max-txn-ops 10000").await;
     let count = scaled(1_000_000);
     etcd.fill(pair("k", "value"), count, 10_000).await;
-    let (before, all) = (etcd.revision().await, etcd.range(prefix("k")).await);
+    let before = etcd.revision().await;
+    let all = etcd.range(prefix("k")).await;
     assert!(all.kvs.len() == count && all.kvs.is_sorted_by(|one, other| one.key < other.key));
     let page = etcd.range(RangeRequest { limit: 500, ..prefix("k") }).await;
     assert_eq!((&page.kvs[..], page.count, page.more), (&all.kvs[..500], count as i64, true));
@@ -183,7 +184,8 @@ async fn requests_and_responses_have_the_limits_of_etcd() {
 #[tokio::test]
 async fn history_survives_compactions_of_the_engine_and_a_restart() {
     let (mut members, etcd) = Members::one("").await;
-    let (mut lists, mut maintenance) = (Vec::new(), etcd.maintenance());
+    let mut lists = Vec::new();
+    let mut maintenance = etcd.maintenance();
     etcd.put("old", "").await;
     for round in 0..8 {
         etcd.fill(pair("k", round.to_string()), 100, 100).await;

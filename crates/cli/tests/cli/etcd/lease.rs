@@ -23,7 +23,8 @@ use super::members::Members;
 async fn a_key_ends_with_its_last_lease_only() {
     let (_members, etcd) = Members::one("").await;
     let leased = |name: &str, lease| etcd.try_put(PutRequest { lease, ..pair(name, "") });
-    let (first, second) = (etcd.grant(600).await, etcd.grant(600).await);
+    let first = etcd.grant(600).await;
+    let second = etcd.grant(600).await;
     for (name, lease) in [("k1", first), ("k2", first), ("k3", first), ("k2", second), ("k3", 0)] {
         leased(name, lease).await.unwrap();
     }
@@ -50,7 +51,8 @@ async fn a_renewal_at_the_last_moment_either_keeps_the_keys_or_reports_their_end
     let request = LeaseTimeToLiveRequest { id, keys: false };
     let left = async || etcd.leases().lease_time_to_live(request).await.unwrap().into_inner().ttl;
     eventually(async || (left().await <= 0).then_some(())).await;
-    let (ttl, count) = (etcd.renew(id).await.unwrap(), etcd.range(key("k")).await.count);
+    let ttl = etcd.renew(id).await.unwrap();
+    let count = etcd.range(key("k")).await.count;
     assert!([(3, 1), (0, 0)].contains(&(ttl, count)), "{ttl}, {count}");
     eventually(async || (left().await == -1).then_some(())).await;
     assert_eq!(etcd.range(key("k")).await.count, 0);
@@ -63,7 +65,8 @@ async fn a_lock_passes_on_when_the_lease_of_its_holder_ends() {
         let mut client = LockClient::new(etcd.channel.clone());
         client.lock(LockRequest { name: "door".into(), lease }).await.unwrap().into_inner()
     };
-    let (first, second) = (etcd.grant(600).await, etcd.grant(600).await);
+    let first = etcd.grant(600).await;
+    let second = etcd.grant(600).await;
     assert_eq!(lock(first).await.key, format!("door/{first:x}"));
     let revoke = async {
         eventually(async || (etcd.range(prefix("door/")).await.count == 2).then_some(())).await;
@@ -78,7 +81,8 @@ async fn an_observer_sees_each_value_of_each_leader() {
     let (_members, etcd) = Members::one("").await;
     let client = || ElectionClient::new(etcd.channel.clone());
     let campaign = async |value: &'static str| {
-        let (name, lease) = ("job".into(), etcd.grant(600).await);
+        let name = "job".into();
+        let lease = etcd.grant(600).await;
         let won = client().campaign(CampaignRequest { name, lease, value: value.into() }).await;
         won.unwrap().into_inner().leader
     };

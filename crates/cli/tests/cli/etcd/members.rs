@@ -54,7 +54,8 @@ impl Members {
         static CLUSTERS: AtomicU32 = AtomicU32::new(1);
         let number =
             (std::process::id() % 0xFF00 + 1) << 8 | CLUSTERS.fetch_add(1, Ordering::Relaxed);
-        let (host, directory) = (Ipv4Addr::from(127 << 24 | number), tempfile::tempdir().unwrap());
+        let host = Ipv4Addr::from(127 << 24 | number);
+        let directory = tempfile::tempdir().unwrap();
         let mut members = Self { servers: Vec::new(), commands: Vec::new(), host, directory };
         members.commands = (0..count).map(|at| command(&members, at)).collect();
         members.servers = (0..count).map(|_| None).collect();

@@ -49,7 +49,8 @@ async fn the_last_member_of_the_scheduler_continues_alone() {
 #[tokio::test]
 async fn the_newest_data_of_any_member_starts_the_cluster_and_none_is_ignored() {
     let mut members = Members::start(3, "");
-    let (etcd, root) = (members.client(0).await, members.directory.path().to_owned());
+    let etcd = members.client(0).await;
+    let root = members.directory.path().to_owned();
     let place = |at: usize, snapshot: &[u8]| {
         fs::create_dir_all(root.join(format!("{at}/member/snap"))).unwrap();
         fs::write(root.join(format!("{at}/member/snap/db")), snapshot).unwrap();

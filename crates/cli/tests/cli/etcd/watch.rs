@@ -16,7 +16,9 @@ async fn progress_never_overtakes_an_event() {
     let mut watches = etcd.stream().await;
     let writers = join_all((0..4).map(|_| etcd.fill(pair("k", ""), 100, 1)));
     let reader = async {
-        let (mut delivered, mut seen, mut has_both) = (BTreeMap::new(), 1, [false; 2]);
+        let mut delivered = BTreeMap::new();
+        let mut seen = 1;
+        let mut has_both = [false; 2];
         let mut created = 0;
         while has_both != [true; 2] || delivered.len() < 20 {
             // Later watches have to catch up.
@@ -29,7 +31,8 @@ async fn progress_never_overtakes_an_event() {
                 watches.request_progress();
             }
             let response = watches.next().await;
-            let (id, revision) = (response.watch_id, response.header.unwrap().revision);
+            let id = response.watch_id;
+            let revision = response.header.unwrap().revision;
             if response.created {
                 delivered.insert(id, 1);
             } else if response.events.is_empty() {
@@ -81,7 +84,9 @@ async fn a_watch_that_is_not_read_resumes_without_a_gap_or_is_cancelled() {
     const LAST: i64 = 301;
     let (mut members, etcd) = Members::one("").await;
     let open = || etcd.watch(watch(prefix("k"), 0));
-    let (mut read, mut resumed, mut compacted) = (open().await, open().await, open().await);
+    let mut read = open().await;
+    let mut resumed = open().await;
+    let mut compacted = open().await;
     let _never_read = join_all((0..40).map(|_| open())).await;
     // Twice the ring, and far more than the window of a stream.
     let writer = etcd.fill(pair("k", vec![1; 110_000]), 300, 1);
@@ -126,7 +131,8 @@ async fn cancels_and_refusals_are_answered_in_order() {
 async fn thousands_of_watches_get_their_event_once() {
     let (_members, etcd) = Members::one("").await;
     let streams = (0..scaled(10_000)).map(|_| etcd.watch(watch(key("k"), 0)));
-    let (mut streams, mut crowded) = (join_all(streams).await, etcd.stream().await);
+    let mut streams = join_all(streams).await;
+    let mut crowded = etcd.stream().await;
     for watch_id in 1..=2_000 {
         crowded.create(WatchCreateRequest { watch_id, ..watch(key("k"), 0) });
         if watch_id % 2 == 0 {
@@ -157,7 +163,8 @@ async fn thousands_of_watches_get_their_event_once() {
 #[tokio::test]
 async fn a_revision_comes_in_one_response_or_in_fragments() {
     let (_members, etcd) = Members::one("--max-txn-ops 10000").await;
-    let (lease, count) = (etcd.grant(600).await, scaled(100_000));
+    let lease = etcd.grant(600).await;
+    let count = scaled(100_000);
     // With their previous values, the events of either revision exceed the size of a request.
     etcd.fill(PutRequest { lease, ..pair("k/leased", [0; 400]) }, count, 1_000).await;
     let large = pair("k/large", [0; 10_240]);

@@ -89,7 +89,8 @@ cases! {
     "response: 16 MiB", "batch get of one key of 1 MiB, 16 times", Plain, "16777216",
         |client| {
             client.prepare("k", MIB).await;
-            let (context, keys) = (client.context.clone(), vec!["k".into(); 16]);
+            let context = client.context.clone();
+            let keys = vec!["k".into(); 16];
             let get = RawBatchGetRequest { context, keys, ..Default::default() };
             client.call(Store, grpc(BATCH_GET, encoded(&get))).await
         };
@@ -169,7 +170,8 @@ pub(super) fn post(path: &str, body: Body) -> Request<Body> {
 }
 
 pub(super) async fn put(client: &mut GreedyClient, key_size: usize, value_size: usize) -> String {
-    let (key, value) = (vec![1; key_size].into(), vec![1; value_size].into());
+    let key = vec![1; key_size].into();
+    let value = vec![1; value_size].into();
     let put = RawPutRequest { context: client.context.clone(), key, value, ..Default::default() };
     client.call(Store, grpc("/tikvpb.Tikv/RawPut", encoded(&put))).await
 }

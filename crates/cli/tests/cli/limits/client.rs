@@ -82,7 +82,8 @@ impl GreedyClient {
         let found = scheduler.get_region(GetRegionRequest { header, ..Default::default() }).await;
         let found = found.unwrap().into_inner();
         let region = found.region.unwrap();
-        let (region_id, region_epoch) = (region.id, region.region_epoch);
+        let region_id = region.id;
+        let region_epoch = region.region_epoch;
         Context { region_id, region_epoch, peer: found.leader, ..Default::default() }
     }
 
@@ -119,7 +120,8 @@ impl GreedyClient {
     /// Writes a pair before the case begins.
     pub(super) async fn prepare(&mut self, key: &str, size: usize) {
         let mut store = TikvClient::new(self.connect(CappedPort::Store).await);
-        let (key, value) = (key.to_owned().into(), vec![1; size].into());
+        let key = key.to_owned().into();
+        let value = vec![1; size].into();
         let put = RawPutRequest { context: self.context.clone(), key, value, ..Default::default() };
         assert_eq!(store.raw_put(put).await.unwrap().into_inner(), RawPutResponse::default());
         self.started = Instant::now();

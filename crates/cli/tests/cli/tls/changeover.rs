@@ -27,7 +27,8 @@ impl CountingLoad {
         let client = Client::connect_over(dialer, [schedulers], options).await.unwrap();
         let mut load = Self { writers: JoinSet::new(), counts: Vec::new() };
         for is_raw in [true, false] {
-            let (client, key) = (client.clone(), format!("{name}-{is_raw}"));
+            let client = client.clone();
+            let key = format!("{name}-{is_raw}");
             let (count, counted) = watch::channel(0);
             load.counts.push(counted);
             load.writers.spawn(async move {
@@ -55,7 +56,8 @@ impl CountingLoad {
 }
 
 async fn count_up(client: &Client, key: &str, number: u64, is_raw: bool) {
-    let (key, value) = (key.to_owned(), number.to_string());
+    let key = key.to_owned();
+    let value = number.to_string();
     let before = if is_raw {
         let before = client.raw().get(key.clone()).await.unwrap();
         client.raw().put(key, value).await.unwrap();
@@ -74,7 +76,9 @@ async fn count_up(client: &Client, key: &str, number: u64, is_raw: bool) {
 async fn a_cluster_changes_from_off_to_required_without_an_error_at_a_client() {
     let dir = CertDir::new(&["app"]);
     let addresses = free_addresses::<9>();
-    let (clients, peers, stores) = (&addresses[..3], &addresses[3..6], &addresses[6..]);
+    let clients = &addresses[..3];
+    let peers = &addresses[3..6];
+    let stores = &addresses[6..];
     let schedulers = clients.join(",");
     let start = |position: usize, mode: &str| {
         let mut args = match position {
@@ -140,7 +144,8 @@ async fn a_cluster_changes_from_off_to_required_without_an_error_at_a_client() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn certificates_and_their_ca_are_replaced_under_load() {
-    let (old, new) = (CertDir::new(&["app", "eve"]), CertDir::new(&["app"]));
+    let old = CertDir::new(&["app", "eve"]);
+    let new = CertDir::new(&["app"]);
     let server = old.playground(&[], &format!("crl-path = {:?}", old.path("crl.pem")));
     let mut load = CountingLoad::start(old.dialer("app"), &server.address, "key").await;
     let ctl = |dir: &CertDir| {

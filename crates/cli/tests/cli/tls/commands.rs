@@ -54,7 +54,8 @@ fn a_client_with_hosts_can_serve_there_but_is_no_node() {
 #[test]
 fn a_server_does_not_start_with_unusable_files() {
     let dir = CertDir::new(&["ann"]);
-    let (node, data) = (dir.flags("node"), dir.path("data"));
+    let node = dir.flags("node");
+    let data = dir.path("data");
     let with = |flag: &str| [&node[..2], &[flag.to_owned()]].concat();
     for (flags, reason) in [
         (node[..2].to_vec(), "`security.key-path` is missing"),
@@ -72,7 +73,8 @@ fn a_server_does_not_start_with_unusable_files() {
 
 #[test]
 fn a_client_is_told_why_it_cannot_connect() {
-    let (dir, other) = (CertDir::new(&["ann", "bob", "eve"]), CertDir::new(&["ann"]));
+    let dir = CertDir::new(&["ann", "bob", "eve"]);
+    let other = CertDir::new(&["ann"]);
     dir.cert(&["revoke", &dir.path("bob.pem")]).done();
     let settings = format!("crl-path = {:?}\ncert-allowed-cn = ['ann']", dir.path("crl.pem"));
     let server = dir.playground(&["--stores", "1"], &settings);

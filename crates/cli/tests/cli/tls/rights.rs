@@ -27,8 +27,8 @@ pub(super) fn channel(dialer: &Dialer, address: &str) -> Channel {
 async fn rights_are_the_same_on_the_leader_and_on_its_followers() {
     let dir = CertDir::new(&["ann", "app"]);
     let server = dir.playground(&["--schedulers", "3", "--stores", "1"], "admin-cert-cn = ['ann']");
-    let (anonymous, [app, ann, node]) =
-        (dir.anonymous(), ["app", "ann", "node"].map(|name| dir.dialer(name)));
+    let anonymous = dir.anonymous();
+    let [app, ann, node] = ["app", "ann", "node"].map(|name| dir.dialer(name));
     for address in server.address.split(',') {
         // Connections that never speak keep nobody out.
         let _silent = Vec::from_iter((0..50).map(|_| TcpStream::connect(address).unwrap()));
@@ -96,7 +96,8 @@ async fn a_page_of_another_origin_changes_nothing_even_without_tls() {
 #[tokio::test]
 async fn etcd_takes_its_flags_and_the_common_name_for_the_user() {
     let dir = CertDir::new(&["root", "ann", "eve"]);
-    let (peers, [ca, cert, key]) = (free_addresses::<2>(), dir.files("node"));
+    let peers = free_addresses::<2>();
+    let [ca, cert, key] = dir.files("node");
     let start = |position: usize| {
         let mut args = vec![
             "etcd".to_owned(),

@@ -168,7 +168,8 @@ async fn the_keys_of_kiva_and_tidb_in_etcds_api_are_for_administrators() {
     let it = WithUsers::start(&["--schedulers", "3", "--stores", "1"], "");
     let [root, ann] = ["root", "ann"].map(|name| it.dir.dialer(name));
     // `/kiva/a` and `/app/a` in Base64.
-    let [reserved, other] = [r#"{"key": "L2tpdmEvYQ=="}"#, r#"{"key": "L2FwcC9h"}"#];
+    let reserved = r#"{"key": "L2tpdmEvYQ=="}"#;
+    let other = r#"{"key": "L2FwcC9h"}"#;
     for member in it.cluster.address.split(',') {
         for (dialer, key, expected) in
             [(&root, reserved, 200), (&ann, reserved, 403), (&ann, other, 200)]

@@ -144,7 +144,8 @@ impl Target {
 
     /// Cuts a string to its length, and pads a `BINARY` with zeros.
     pub(super) fn string(&self, text: impl Into<Bytes>, context: &mut Context) -> Result<Bytes> {
-        let (text, is_binary) = (text.into(), self.to.collation_id.unsigned_abs() == 63);
+        let text = text.into();
+        let is_binary = self.to.collation_id.unsigned_abs() == 63;
         let Some(length) = self.to.length else { return Ok(text) };
         if is_binary && self.to.sql == SqlType::Char && text.len() < length {
             if length > CAST_LENGTH_MAX {

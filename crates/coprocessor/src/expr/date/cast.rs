@@ -17,7 +17,8 @@ const TIMESTAMPS: std::ops::Range<i64> = SECOND..(1 << 31) * SECOND;
 
 /// Returns a cast whose result needs no fitting to a length: any but those to decimals and strings.
 pub(in crate::expr) fn kernel(from: &FieldType, to: &FieldType) -> Result<Kernel> {
-    let (from, to) = (from.clone(), to.clone());
+    let from = from.clone();
+    let to = to.clone();
     Ok(match (EvalType::of(&from), EvalType::of(&to)) {
         (_, EvalType::Time) => return to_time(from, to),
         (_, EvalType::Duration) => return to_duration(&from, to.fraction_digits()),

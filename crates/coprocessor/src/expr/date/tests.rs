@@ -40,7 +40,8 @@ fn field_type(name: &str) -> FieldType {
 
 fn constant(argument: &str) -> Expr {
     let (name, text) = argument.split_once(':').unwrap();
-    let (of, zone) = (field_type(name), SessionZone::new("UTC", 0));
+    let of = field_type(name);
+    let zone = SessionZone::new("UTC", 0);
     let value = match (of.sql, duration::parse(text.as_bytes(), 6)) {
         _ if text == "NULL" => Value::Null,
         (SqlType::Int | SqlType::Year, _) => Value::Int(text.parse().unwrap()),
@@ -69,7 +70,8 @@ fn run(signature: ScalarFuncSig, arguments: &str, result: &str, flags: u64) -> R
     let mut call = Call { arguments, result: field_type(result), metadata: &[] };
     let node = Node::Function(signature::compile(signature, &mut call)?, call.arguments);
     let plan = DagRequest { flags, time_zone_name: "Europe/Berlin".into(), ..Default::default() };
-    let (mut context, of) = (Context::new(&plan), call.result);
+    let mut context = Context::new(&plan);
+    let of = call.result;
     context.now_micros = NOW;
     let text = match evaluate(&Expr { field_type: of.clone(), node }, &mut context)?.get(0) {
         Value::Null => "NULL".to_owned(),

@@ -79,7 +79,8 @@ fn from_json(to: FieldType) -> Result<Kernel> {
             let plain = FieldType::new(SqlType::Decimal);
             let [parse, from_real] = [SqlType::Text, SqlType::Double]
                 .map(|sql| cast::kernel(&FieldType::new(sql), &plain, false));
-            let (parse, from_real) = (parse?, from_real?);
+            let parse = parse?;
+            let from_real = from_real?;
             let exact = each(move |value, context| match value {
                 Json::String(text) => apply(&parse, Bytes::copy_from_slice(text), context),
                 Json::Double(real) => apply(&from_real, real, context),
@@ -92,7 +93,8 @@ fn from_json(to: FieldType) -> Result<Kernel> {
             chain(print, cast::unpadded(&to)?)
         }
         EvalType::Time => {
-            let (parse, from_duration) = (from(SqlType::Text)?, from(SqlType::Duration)?);
+            let parse = from(SqlType::Text)?;
+            let from_duration = from(SqlType::Duration)?;
             each(move |value, context| match value {
                 Json::Time(_, time) if to.sql == SqlType::Date => Ok(Some(time.date().pack())),
                 Json::Time(_, time) => Ok(Some(time.pack())),
@@ -118,11 +120,13 @@ fn from_json(to: FieldType) -> Result<Kernel> {
 /// Returns the cast of JSON to a type of `TIME`, followed by another cast. As in TiDB, a duration
 /// of a document has six digits in between, and a time is not rounded to those of its own type.
 pub(in crate::expr) fn through_duration(time: FieldType, to: FieldType) -> Result<Kernel> {
-    let (first, declared) = (from_json(time.clone())?, cast::kernel(&time, &to, false)?);
+    let first = from_json(time.clone())?;
+    let declared = cast::kernel(&time, &to, false)?;
     let exact = cast::kernel(&FieldType { scale: Some(6), ..time.clone() }, &to, false)?;
     let digits = time.fraction_digits();
     Ok(Box::new(move |columns, rows, context| {
-        let (documents, durations) = (Bytes::values(&columns[0])?, first(columns, rows, context)?);
+        let documents = Bytes::values(&columns[0])?;
+        let durations = first(columns, rows, context)?;
         let value = |row| {
             let (Some(document), Value::Int(nanos)) = (documents.get(row), durations.get(row))
             else {
@@ -201,7 +205,8 @@ fn parse_int(text: &[u8], context: &mut Context) -> Result<i64> {
     if text.trim_ascii().is_empty() {
         context.incorrect("DOUBLE", b"")?;
     }
-    let (number, is_unsigned) = (cast::number(text, "DOUBLE", context)?, !text.starts_with(b"-"));
+    let number = cast::number(text, "DOUBLE", context)?;
+    let is_unsigned = !text.starts_with(b"-");
     let rounded = Decimal::parse(number).map(|it| it.round(0));
     if let Some(bits) = rounded.as_ref().and_then(|it| narrow(it.to_i128(), is_unsigned)) {
         return Ok(bits);

@@ -146,7 +146,8 @@ impl<'a> CompactionPicker<'a> {
             return None;
         }
         let first = below.first().map_or(0, |(height, _)| *height);
-        let (is_urgent, has_free_level) = (l0.len() >= L0_RUNS_URGENT, first + 1 < L0);
+        let is_urgent = l0.len() >= L0_RUNS_URGENT;
+        let has_free_level = first + 1 < L0;
         // As many of the oldest runs as fit on the disk. A newer run must not pass an older one,
         // whose entries would then hide its own.
         for runs in (0..l0.len()).map(|newest| &l0[newest..]) {

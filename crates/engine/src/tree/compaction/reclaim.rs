@@ -122,7 +122,8 @@ impl Shared {
 
 /// Estimates the size of a rewritten table, if at most half of its entries are left.
 fn live_bytes_if_sparse(job: &Compaction) -> Result<Option<u64>> {
-    let (totals, span) = (job.totals(), &job.span);
+    let totals = job.totals();
+    let span = &job.span;
     // From the cheapest test to the dearest: metadata, the runs above, the table itself.
     let [above, _] = job.version.levels_of(&span.start).split(job.top() + 1);
     let tables = above.iter().flat_map(|(_, run)| run.overlapping(span));

@@ -134,7 +134,9 @@ impl BlockReader {
             let ahead = if is_sequential { ahead_max.min(2 * bytes.len()) } else { 0 };
             let len = (handle.len + ahead).min((file.meta.size - handle.offset) as usize);
             self.readahead_bytes = self.readahead_bytes + len - bytes.len();
-            (*start, *bytes) = (handle.offset, read_at(file, handle.offset, len)?);
+            *bytes = read_at(file, handle.offset, len)?;
+            // Only now: after an error the old bytes must keep their offset.
+            *start = handle.offset;
         }
         let frame = &bytes[(handle.offset - *start) as usize..][..handle.len];
         // A frame in the cache or in a response must not keep the whole buffer alive.

@@ -29,7 +29,8 @@ impl<'a> BlobPointer<'a> {
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut fields = ByteReader(bytes);
-        let (file, handle) = (fields.varint()?, FrameHandle::decode(&mut fields)?);
+        let file = fields.varint()?;
+        let handle = FrameHandle::decode(&mut fields)?;
         Some(Self { file, handle, value_len: fields.size()?, header: fields.0 })
     }
 }

@@ -98,19 +98,25 @@ impl Block {
     /// Decodes a block; `None` if it is malformed.
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let (entries, trailer) = bytes.split_last_chunk::<8>()?;
-        let (mut fields, mut trailer) = (ByteReader(entries), ByteReader(trailer));
-        let (count, key_bytes) = (trailer.u32()? as usize, trailer.u32()? as usize);
+        let mut fields = ByteReader(entries);
+        let mut trailer = ByteReader(trailer);
+        let count = trailer.u32()? as usize;
+        let key_bytes = trailer.u32()? as usize;
         // Both numbers size an allocation, so they must be plausible first.
         if count > entries.len() / ENTRY_SIZE_MIN
             || key_bytes > FRAME_SIZE_MAX.min(count * entries.len())
         {
             return None;
         }
-        let (mut keys, mut slots) = (Vec::with_capacity(key_bytes), Vec::with_capacity(count));
+        let mut keys = Vec::with_capacity(key_bytes);
+        let mut slots = Vec::with_capacity(count);
         let mut previous = 0;
         for _ in 0..count {
-            let (shared, suffix, tag) = (fields.size()?, fields.size()?, fields.size()?);
-            let (key, key_len) = (keys.len(), u16::try_from(shared + suffix).ok()?);
+            let shared = fields.size()?;
+            let suffix = fields.size()?;
+            let tag = fields.size()?;
+            let key = keys.len();
+            let key_len = u16::try_from(shared + suffix).ok()?;
             // The shared bytes must lie within the key before, which ends where this one begins.
             if previous + shared > key || key_len == 0 || key + shared + suffix > key_bytes {
                 return None;

@@ -38,7 +38,8 @@ impl KeyHash {
 
     /// Returns the positions and masks of its bits in a filter of this size.
     fn bits(self, size: usize) -> impl Iterator<Item = (usize, u8)> {
-        let (line, mixed) = (self.bucket(size / LINE) * LINE, kiva_base::split_mix::mix(self.0));
+        let line = self.bucket(size / LINE) * LINE;
+        let mixed = kiva_base::split_mix::mix(self.0);
         // Nine bits choose one of the 512 in a line. The hash is mixed again, because its upper
         // half has chosen the line.
         let bits = (0..PROBES).map(move |probe| (mixed >> (9 * probe)) as usize % (8 * LINE));

@@ -35,7 +35,8 @@ impl FrameHandle {
 
     #[inline]
     pub(crate) fn decode(fields: &mut ByteReader<'_>) -> Option<Self> {
-        let (offset, len) = (fields.varint()?, fields.size()?);
+        let offset = fields.varint()?;
+        let len = fields.size()?;
         (len <= FRAME_SIZE_MAX && offset < OFFSET_END).then_some(Self { offset, len })
     }
 

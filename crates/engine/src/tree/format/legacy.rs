@@ -92,9 +92,11 @@ pub(crate) struct LegacyTable {
 impl LegacyTable {
     /// Opens a whole table, which has been verified or just written.
     pub(crate) fn open(guard: FileGuard, checksum: u128, base_seqno: SeqNo) -> Result<Sstable> {
-        let (path, store) = (guard.path(), &guard.store);
+        let path = guard.path();
+        let store = &guard.store;
         let size = path.metadata().map_err(|error| read_error(&path, error))?.len();
-        let (cache, files) = (store.legacy_cache.get(), Some(store.descriptors.0.clone()));
+        let cache = store.legacy_cache.get();
+        let files = Some(store.descriptors.0.clone());
         let sum = Checksum::from_raw(checksum);
         let table = Table::recover(path.clone(), sum, 0, TREE_ID, cache, files, false, false)
             .map_err(|error| convert("open", &path, error))?;
@@ -125,14 +127,16 @@ impl LegacyTable {
 
     /// Returns the entries of a span in the order of a scan. They may pass its end.
     fn entries(&self, span: &KeySpan, scan: &ScanState) -> Result<VersionedEntries> {
-        let (table, path) = (&self.table, self.table.path.clone());
+        let table = &self.table;
+        let path = self.table.path.clone();
         let base_seqno = self.base_seqno.load(Ordering::Relaxed);
         let adapt = move |entry: lsm_tree::Result<InternalValue>| {
             let mut entry = entry.map_err(|error| convert("read", &path, error))?;
             entry.key.seqno += base_seqno;
             Ok(entry)
         };
-        let (start, end) = (Slice::from(span.start.clone()), Slice::from(span.end.clone()));
+        let start = Slice::from(span.start.clone());
+        let end = Slice::from(span.end.clone());
         let is_from_start = start <= *table.metadata.key_range.min();
         Ok(match scan.order {
             Order::Forward if is_from_start && scan.reader.bypasses_cache() => {

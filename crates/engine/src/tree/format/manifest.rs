@@ -119,7 +119,8 @@ impl ManifestWriter {
             self.write(&log.file, &path_of(&self.store.directory, self.number), &bytes, log.len)?;
             return Ok(log.appended(self.number, &bytes));
         }
-        let (directory, number) = (&self.store.directory, self.number + 1);
+        let directory = &self.store.directory;
+        let number = self.number + 1;
         let prepared = if version.format == TreeFormat::Legacy {
             let bytes = legacy::manifest::encode(version);
             self.create(&path_of(directory, number), &bytes)?;
@@ -141,7 +142,8 @@ impl ManifestWriter {
 
     /// Makes the edit count. After an error it is unknown whether it does.
     pub(crate) fn commit(&mut self, prepared: PreparedEdit) -> Result<()> {
-        let (store, directory) = (&self.store, &self.store.directory);
+        let store = &self.store;
+        let directory = &self.store.directory;
         let path = directory.join(CURRENT);
         if prepared.number == self.number {
             let file = store.io("open", &path, || File::options().write(true).open(&path))?;
@@ -152,7 +154,8 @@ impl ManifestWriter {
             // Otherwise the next opening removes it.
             let _ = fs::remove_file(path_of(directory, self.number));
         }
-        (self.number, self.log) = (prepared.number, prepared.log);
+        self.number = prepared.number;
+        self.log = prepared.log;
         Ok(())
     }
 

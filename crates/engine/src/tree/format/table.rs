@@ -161,7 +161,8 @@ impl Sstable {
             return Ok(None);
         }
         let mut fields = ByteReader(top.value(partition).1);
-        let (index, filter) = (self.handle(&mut fields)?, self.handle(&mut fields)?);
+        let index = self.handle(&mut fields)?;
+        let filter = self.handle(&mut fields)?;
         match hash {
             Some(hash) if !bloom::may_contain(&reader.bytes(&self.file, filter)?, hash) => Ok(None),
             _ => reader.block(&self.file, index).map(Some),

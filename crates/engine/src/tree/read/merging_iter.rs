@@ -52,7 +52,10 @@ impl MergingIter {
     /// Starts over in another span, without sources.
     pub(crate) fn restart(&mut self, span: KeySpan) {
         self.cursors.clear();
-        (self.scan.span, self.sources, self.has_started, self.may_be_tied) = (span, 0, false, true);
+        self.scan.span = span;
+        self.sources = 0;
+        self.has_started = false;
+        self.may_be_tied = true;
     }
 
     /// Adds a source that is older than those before; `None` if it is empty.
@@ -72,7 +75,8 @@ impl MergingIter {
         if std::mem::replace(&mut self.has_started, true) {
             self.advance()?;
         }
-        let (current, reader) = (self.cursors.last(), &mut self.scan.reader);
+        let current = self.cursors.last();
+        let reader = &mut self.scan.reader;
         Ok(current.map(|(source, cursor)| MergedEntry { cursor, source: *source, reader }))
     }
 

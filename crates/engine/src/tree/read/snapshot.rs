@@ -101,7 +101,8 @@ impl EngineSnapshot for TreeSnapshot {
             return Ok(None);
         }
         let key = stored_key(cf, key);
-        let (hash, visible) = (KeyHash::of_key(&key), self.visible_at(&key));
+        let hash = KeyHash::of_key(&key);
+        let visible = self.visible_at(&key);
         let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
         let found = memtables.find_map(|memtable| memtable.get(&key, hash, &visible));
         // The first entry is the newest, and a tombstone of either kind hides all tables.

@@ -187,7 +187,8 @@ fn check_format(path: &Path) -> Result<TreeFormat, EngineError> {
 }
 
 fn check_tree(engine: &Path) -> Result<ExistingTree, EngineError> {
-    let (format, path) = (check_format(&engine.join(MARKER))?, &engine.join(TREE_DIR));
+    let format = check_format(&engine.join(MARKER))?;
+    let path = &engine.join(TREE_DIR);
     if !path.is_dir() {
         return Err(damaged(path, "the folder is missing"));
     }

@@ -13,9 +13,11 @@ use crate::tree::span::{KeySpan, common_prefix_len};
 const DIGITS: usize = 12;
 
 pub(crate) fn approximate(levels: &Levels, span: &KeySpan) -> Size {
-    let (mut bytes, mut keys) = (0.0, 0.0);
+    let mut bytes = 0.0;
+    let mut keys = 0.0;
     for table in levels.runs().flat_map(|run| run.overlapping(span)) {
-        let (totals, share) = (&table.totals, share_of(&table.span, span));
+        let totals = &table.totals;
+        let share = share_of(&table.span, span);
         bytes += totals.data_bytes() as f64 * share;
         // A tombstone counts twice: it is no key itself, and hides one.
         keys += (totals.entries as f64 - 2.0 * totals.tombstones as f64) * share;
@@ -42,7 +44,9 @@ fn position(key: &[u8], first: &[u8], last: &[u8]) -> f64 {
     }
     let shared = common_prefix_len(first, last);
     // The keys are read as fractions: in base 256, or in base 10 where all three have a digit.
-    let (mut low, mut at, mut high) = (0.0, 0.0, 0.0);
+    let mut low = 0.0;
+    let mut at = 0.0;
+    let mut high = 0.0;
     let mut weight = 1.0;
     for place in shared..shared + DIGITS {
         let byte = |bytes: &[u8]| bytes.get(place).copied();
@@ -51,7 +55,9 @@ fn position(key: &[u8], first: &[u8], last: &[u8]) -> f64 {
         let (zero, base) = if decimal { (b'0', 10.0) } else { (0, 256.0) };
         weight /= base;
         let [a, b, c] = bytes.map(|byte| f64::from(byte.unwrap_or(zero) - zero) * weight);
-        (low, at, high) = (low + a, at + b, high + c);
+        low += a;
+        at += b;
+        high += c;
     }
     if high > low { ((at - low) / (high - low)).clamp(0.0, 1.0) } else { 0.5 }
 }

@@ -70,7 +70,9 @@ impl FileUsage {
             match self.take(file.id()).expect("the table was added") {
                 (1, _) => file.guard.set_obsolete(true),
                 (tables, live) => {
-                    let (file, tables, live_bytes) = (file.clone(), tables - 1, live - bytes);
+                    let file = file.clone();
+                    let tables = tables - 1;
+                    let live_bytes = live - bytes;
                     self.put(UsedFile { file, tables, live_bytes });
                 }
             }

@@ -62,7 +62,8 @@ impl SortedRun {
 
     /// Returns the bounds of all tables; `None` without a table.
     pub(crate) fn span(&self) -> Option<KeySpan> {
-        let (first, last) = (self.tables().next()?, self.tables().next_back()?);
+        let first = self.tables().next()?;
+        let last = self.tables().next_back()?;
         Some(KeySpan { start: first.span.start.clone(), end: last.span.end.clone() })
     }
 

@@ -59,12 +59,14 @@ impl Shared {
     }
 
     fn flush_memtable(&self, memtable: &Arc<Memtable>) -> Result<()> {
-        let (options, version) = (&self.store.options, self.views.current().version.clone());
+        let options = &self.store.options;
+        let version = self.views.current().version.clone();
         self.store.is_flush_late.store(self.background.is_flush_late(), Ordering::Relaxed);
         // Each part ends with a table of its own, so it should fill half of one.
         let threads = (2 * memtable.size() / options.table_bytes) as usize;
         let spans = memtable.partition(threads.clamp(1, options.compaction_threads()));
-        let (mut tables, mut excised) = (Vec::new(), deleted_spans(memtable));
+        let mut tables = Vec::new();
+        let mut excised = deleted_spans(memtable);
         for part in self.map_parts(&spans, |span| self.write_tables(memtable, &version, span)) {
             let (written, gaps) = part?;
             tables.extend(written);
@@ -90,7 +92,8 @@ impl Shared {
         version: &TreeVersion,
         part: &KeySpan,
     ) -> Result<(Vec<Arc<Sstable>>, Vec<KeySpan>)> {
-        let (options, mut filled) = (&self.store.options, Vec::new());
+        let options = &self.store.options;
+        let mut filled = Vec::new();
         let mut output = RunWriter::new(&self.store, version, WriteJob::Flush);
         output.separable_bytes = memtable.separable_bytes();
         let is_large = memtable.size() >= options.table_bytes_min();
@@ -109,7 +112,8 @@ impl Shared {
             output.split_keys = bounds.chain(end).cloned().collect();
             let mut next = MemtableCursor::open(memtable, 0..SeqNo::MAX, &scan);
             while let Some(cursor) = &mut next {
-                let (entry, key) = (cursor.entry(), cursor.entry().key());
+                let entry = cursor.entry();
+                let key = cursor.entry().key();
                 // A tombstone is needed only if a table may have its key. For locks that is worth a
                 // look at the filters: most are written and deleted within one memtable.
                 let mut older = levels.runs().filter_map(|run| run.table_of(key));

@@ -29,8 +29,11 @@ pub(crate) fn find(
     let mut gaps: Vec<KeySpan> = Vec::new();
     let Some(mut cursor) = MemtableCursor::open(memtable, 0..SeqNo::MAX, scan) else { return gaps };
     loop {
-        let (first, mut previous) = (cursor.entry().shared_key(), cursor.entry().seqno);
-        let (mut bytes, mut count, mut ascending) = (0, 0, 0);
+        let first = cursor.entry().shared_key();
+        let mut previous = cursor.entry().seqno;
+        let mut bytes = 0;
+        let mut count = 0;
+        let mut ascending = 0;
         // Stretches of that size are examined one by one. Keys were written in order where their
         // sequence numbers ascend with them.
         while bytes <= bytes_min {
@@ -39,7 +42,9 @@ pub(crate) fn find(
             }
             let entry = cursor.entry();
             ascending += usize::from(entry.seqno > previous && !entry.is_tombstone);
-            (bytes, count, previous) = (bytes + entry.bytes.len() as u64, count + 1, entry.seqno);
+            bytes += entry.bytes.len() as u64;
+            count += 1;
+            previous = entry.seqno;
         }
         // Of random keys only half are newer than the one before. They are not worth a search.
         if 4 * ascending >= 3 * count && gaps.last().is_none_or(|gap| gap.end <= first) {

@@ -62,7 +62,8 @@ impl Ingestion for TreeIngestion {
     }
 
     fn commit(mut self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<()> {
-        let (output, shared) = (self.output.take().expect("not committed"), &self.shared);
+        let output = self.output.take().expect("not committed");
+        let shared = &self.shared;
         let mut replaced = Vec::from_iter(replaced.iter().filter(|(_, range)| !range.is_empty()));
         let mut runs = vec![output.finish()?];
         if shared.views.current().version.format == TreeFormat::Legacy {
@@ -104,7 +105,8 @@ impl Ingestion for TreeIngestion {
 
 /// Returns the spans of large tables that fall into [gaps]. They stay empty until the next flush.
 fn filled_gaps(shared: &Shared, run: &[Arc<Sstable>]) -> Vec<KeySpan> {
-    let (version, options) = (&shared.views.current().version, &shared.store.options);
+    let version = &shared.views.current().version;
+    let options = &shared.store.options;
     let large = run.iter().filter(|it| it.totals.data_bytes() >= options.small_table_bytes());
     let is_gap = |span: &_| version.format != TreeFormat::Legacy && gaps::is_gap(span, version);
     large.map(|table| table.span.clone()).filter(is_gap).collect()
@@ -120,7 +122,8 @@ fn write_tombstones(
     mut ranges: Vec<&(Cf, KeyRange)>,
 ) -> Result<Vec<Arc<Sstable>>> {
     ranges.sort_by_key(|(cf, range)| (cf, range.start()));
-    let (snapshot, mut output) = (TreeSnapshot::new(&shared.views), writer(shared));
+    let snapshot = TreeSnapshot::new(&shared.views);
+    let mut output = writer(shared);
     let mut last = Vec::new();
     for (cf, range) in ranges {
         let mut existing = snapshot.iter(*cf, range, Order::Forward);

@@ -119,7 +119,8 @@ impl Memtable {
             self.separable_bytes.fetch_add(entry.value().len() as u64, Ordering::Relaxed);
         }
         let relative = entry.seqno.saturating_sub(*self.first_seqno.get_or_init(|| entry.seqno));
-        let (relative, number) = (relative.min(u32::MAX.into()), self.entries.create(entry));
+        let relative = relative.min(u32::MAX.into());
+        let number = self.entries.create(entry);
         // At either bound the order of the entries is lost.
         let indexed = if (1..u32::MAX.into()).contains(&relative) { number } else { 0 };
         bucket.newest.fetch_max(relative << 32 | u64::from(indexed), Ordering::Release);
@@ -128,7 +129,8 @@ impl Memtable {
 
     /// Inserts a range tombstone. Every read checks it, so it counts as a share of the memtable.
     pub(crate) fn delete_range(&self, span: &KeySpan, seqno: SeqNo, hidden_bytes: u64) {
-        let (bytes, key_len) = ([&*span.start, &span.end].concat().into(), span.start.len() as u32);
+        let bytes = [&*span.start, &span.end].concat().into();
+        let key_len = span.start.len() as u32;
         let tombstone = MemtableEntry { bytes, key_len, seqno, is_tombstone: true };
         let list = self.range_tombstones.get_or_init(SkipList::new);
         list.insert(once(list.create(tombstone)));
@@ -243,7 +245,8 @@ impl MemtableCursor {
 
     /// Finds the next key with a visible entry: from `at` on, or in reverse from `before` on.
     fn settle(&mut self, scan: &ScanState) -> Option<()> {
-        let (list, newest) = (&self.memtable.entries, self.seqnos.end.checked_sub(1)?);
+        let list = &self.memtable.entries;
+        let newest = self.seqnos.end.checked_sub(1)?;
         if scan.order == Order::Forward {
             loop {
                 let entry = list.entry(self.at).filter(|it| *it.key() < *scan.span.end)?;
@@ -298,11 +301,9 @@ mod tests {
 
     #[test]
     fn a_get_finds_the_newest_visible_entry_whatever_the_order_of_the_inserts() {
-        let (memtable, key, far) = (
-            Memtable::new(0, &Options { memtable_bytes: 1, ..Options::default() }),
-            stored_key(Cf::Lock, b"k"),
-            1 << 40,
-        );
+        let memtable = Memtable::new(0, &Options { memtable_bytes: 1, ..Options::default() });
+        let key = stored_key(Cf::Lock, b"k");
+        let far = 1 << 40;
         let seqnos = [10, 8, 7, 14, 12, far + 2, far];
         for (last, seqno) in seqnos.into_iter().enumerate() {
             let bytes = [&key[..], &SeqNo::to_be_bytes(seqno)].concat().into();

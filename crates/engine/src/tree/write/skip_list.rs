@@ -79,7 +79,8 @@ struct SkipNode {
 pub(crate) type KeyStart = [u64; 4];
 
 pub(crate) fn key_start(key: &[u8]) -> KeyStart {
-    let (mut words, len) = ([[0; 8]; 4], key.len().min(32));
+    let mut words = [[0; 8]; 4];
+    let len = key.len().min(32);
     words.as_flattened_mut()[..len].copy_from_slice(&key[..len]);
     words.map(u64::from_be_bytes)
 }
@@ -104,7 +105,8 @@ impl<'a> SearchKey<'a> {
             }
         }
         node.entry.get().is_some_and(|entry| {
-            let (own, other) = (self.full.0, entry.key());
+            let own = self.full.0;
+            let other = entry.key();
             // With equal starts, a key without a rest is a prefix of the other.
             let keys = if own.len().min(other.len()) > size_of::<KeyStart>() {
                 own.cmp(other)
@@ -181,7 +183,8 @@ impl SkipList {
         for (word, start) in node.key_start.iter().zip(key.start) {
             word.store(start, Ordering::Relaxed);
         }
-        let (levels, before) = ([(SENTINEL, SENTINEL); HEIGHT], self.node(SENTINEL));
+        let levels = [(SENTINEL, SENTINEL); HEIGHT];
+        let before = self.node(SENTINEL);
         let mut search =
             InsertSearch { number, key, level: HEIGHT - 1, levels, before, candidate: None };
         search.candidate = self.next_candidate(&mut search);
@@ -193,7 +196,8 @@ impl SkipList {
     fn step<'a>(&'a self, search: &mut InsertSearch<'a>) {
         let Some((number, node)) = search.candidate else { return };
         if search.key.is_after(node) {
-            (search.levels[search.level].0, search.before) = (number, node);
+            search.levels[search.level].0 = number;
+            search.before = node;
         } else {
             search.levels[search.level].1 = number;
         }
@@ -216,7 +220,8 @@ impl SkipList {
 
     /// Links a new node. Others may have come between its neighbours since the search.
     fn link(&self, search: &InsertSearch<'_>) {
-        let (number, node) = (search.number, self.node(search.number));
+        let number = search.number;
+        let node = self.node(search.number);
         // Two more zero bits for each level give it a quarter of the nodes. A hash of the number
         // needs no shared generator, and makes a run reproducible.
         let height = 1 + kiva_base::split_mix::mix(number.into()).trailing_zeros() as usize / 2;
@@ -291,7 +296,8 @@ impl SkipList {
             && let node = self.node(next)
             && key.is_after(node)
         {
-            (before, next) = (next, node.next[level].load(Ordering::Acquire));
+            before = next;
+            next = node.next[level].load(Ordering::Acquire);
         }
         (before, next)
     }
@@ -348,13 +354,15 @@ mod tests {
     #[test]
     fn concurrent_inserts_at_the_same_place_are_all_found_and_in_order() {
         const COUNT: u64 = 40_000;
-        let (list, seqnos) = (SkipList::new(), AtomicU64::new(0));
+        let list = SkipList::new();
+        let seqnos = AtomicU64::new(0);
         // Keys that differ only in their length, or after their first 32 bytes.
         let key = |seqno: u64| vec![0; 1 + seqno as usize / 1000];
         in_parallel(&[(); 4], |()| {
             while let first @ ..COUNT = seqnos.fetch_add(20, Ordering::Relaxed) {
                 list.insert((first..first + 20).map(|seqno| {
-                    let (bytes, key_len) = (key(seqno).into(), key(seqno).len() as u32);
+                    let bytes = key(seqno).into();
+                    let key_len = key(seqno).len() as u32;
                     list.create(MemtableEntry { bytes, key_len, seqno, is_tombstone: false })
                 }));
                 for seqno in first..first + 20 {

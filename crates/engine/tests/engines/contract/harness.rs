@@ -223,7 +223,8 @@ impl<const UPGRADES: bool> Harness for TreeHarness<UPGRADES> {
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("lists") {
         let name = entry.expect("lists").file_name();
-        let (source, target) = (from.join(&name), to.join(&name));
+        let source = from.join(&name);
+        let target = to.join(&name);
         if source.is_dir() {
             fs::create_dir(&target).expect("makes a directory");
             copy_directory(&source, &target);

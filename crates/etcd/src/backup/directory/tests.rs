@@ -206,7 +206,8 @@ fn only_whole_writes_that_stay_in_the_log_count() {
     assert!(grown(1).put().apply().entry(b"").read().is_ok());
     assert!(grown(1).put().go_to(6).entry(b"").read().is_ok());
     assert_refused!(grown(1).entry(b"").put().put(), Unapplied(8));
-    let (mut directory, whole) = (grown(1), grown(1).log.len());
+    let mut directory = grown(1);
+    let whole = grown(1).log.len();
     let file = directory.put().log.clone();
     for size in whole..file.len() {
         directory.log = file[..size].to_vec();

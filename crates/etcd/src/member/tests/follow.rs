@@ -63,7 +63,9 @@ impl FakeData {
     fn put_at(&mut self, mod_revision: i64, key: impl Into<Bytes>, value: Bytes, lease: i64) {
         let new = KeyValue { key: key.into(), create_revision: mod_revision, ..Default::default() };
         let kv = self.keys.entry(new.key.clone()).or_insert(new);
-        (kv.mod_revision, kv.version, kv.value) = (mod_revision, kv.version + 1, value);
+        kv.mod_revision = mod_revision;
+        kv.version += 1;
+        kv.value = value;
         kv.lease = lease;
         self.events.push(Event { kv: Some(kv.clone()), ..Default::default() });
     }
@@ -202,7 +204,8 @@ impl TestMigration {
         etcd.data().leases.insert(1, 60);
         etcd.data().auth.revision = 1;
         etcd.data().set_password("first");
-        let (member, source) = (test.member.clone(), etcd.clone());
+        let member = test.member.clone();
+        let source = etcd.clone();
         let follow = async move { member.follow(|| ready(Ok(source.clone()))).await };
         let mut migration = Self { test, etcd, following: follow.fuse().boxed() };
         migration.wait(TICK);
@@ -233,7 +236,8 @@ impl TestMigration {
 
     /// Takes over if `on_plan` says so.
     fn ask(&mut self, on_plan: fn(&mut FakeData) -> bool) -> EtcdResult<TakeoverReport> {
-        let (member, etcd) = (self.test.member.clone(), self.etcd.clone());
+        let member = self.test.member.clone();
+        let etcd = self.etcd.clone();
         let confirmation = async { on_plan(&mut etcd.data()) }.boxed();
         let order =
             TakeoverOrder { is_forced: false, timeout: None, report: &|_| (), confirmation };
@@ -491,7 +495,8 @@ fn a_difference_on_any_page_is_found_before_the_fence() {
 #[test]
 fn events_must_be_exactly_those_of_the_history() {
     let migration = TestMigration::start();
-    let (view, events) = (migration.view(), migration.etcd.data().events.clone());
+    let view = migration.view();
+    let events = migration.etcd.data().events.clone();
     assert_eq!(view.compare_events(&events[1..3], 2), Ok(()));
     assert!(view.compare_events(&events[1..3], 1).is_err());
     assert!(view.compare_events(&[events[1].clone(), events[3].clone()], 2).is_err());

@@ -30,7 +30,8 @@ pub(super) fn pages(store: &Store, base: u64, mut request: ScanChanges) -> Vec<S
         None => "-".to_owned(),
     };
     let describe = |it: &KeyVersion| {
-        let (old, new) = (text(&it.old_value), text(&it.value));
+        let old = text(&it.old_value);
+        let new = text(&it.value);
         format!("{}@{} {old}>{new}", it.key.escaped(), it.commit_ts.0 - base)
     };
     let mut pages = Vec::new();
@@ -55,7 +56,8 @@ pub(super) fn watched_store() -> Store {
 }
 
 fn watch(store: Store) -> Store {
-    let (router, region) = (store.executor.router(), RegionId::new(2).expect("not zero"));
+    let router = store.executor.router();
+    let region = RegionId::new(2).expect("not zero");
     store.clock.advance(std::time::Duration::from_secs(1));
     // The safe timestamp needs what the hints need: a timestamp, and a scan of the locks.
     let is_ready = (0..200_000).any(|_| {

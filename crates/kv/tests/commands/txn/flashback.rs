@@ -20,7 +20,8 @@ fn set(store: &Store, commit_ts: u64, pairs: &[(&str, Option<&str>)]) {
     let pair = |(key, value): &(&str, Option<&str>)| {
         (key.to_string().into(), value.map(|value| value.to_owned().into()))
     };
-    let (start_ts, commit_ts) = (Timestamp(commit_ts - 1), Timestamp(commit_ts));
+    let start_ts = Timestamp(commit_ts - 1);
+    let commit_ts = Timestamp(commit_ts);
     write(store, WriteVersions { start_ts, commit_ts, pairs: pairs.iter().map(pair).collect() });
 }
 
@@ -84,7 +85,8 @@ fn a_prepared_region_serves_only_older_reads_and_status_checks() {
     for _repetition in 0..2 {
         prepare(&mut store, &request()).unwrap();
     }
-    let (executor, ctx) = (&store.executor, &store.ctx);
+    let executor = &store.executor;
+    let ctx = &store.ctx;
     let read = |ts| block_on(executor.read(ctx, Get { key: "k".into(), version: Timestamp(ts) }));
     assert_eq!(read(49).unwrap(), Ok(Some("3".into())));
     assert!(is_in_progress(read(50)));

@@ -148,14 +148,17 @@ fn duplicates_are_keys_that_the_import_put_over_a_value() {
     .unwrap();
     import(&store, 40, numbered("p", 17_000).chain([put("twice", "4")]));
 
-    let (mut found, mut pages, mut remaining) = (Vec::new(), 0, Some(KeyRange::ALL));
+    let mut found = Vec::new();
+    let mut pages = 0;
+    let mut remaining = Some(KeyRange::ALL);
     while let Some(range) = remaining {
         let find = FindDuplicates { range, after: Timestamp(20), key_only: false };
         let page = store.read(find).unwrap();
         found.extend(page.versions.iter().map(|it| {
             format!("{}={}@{}", it.key.escaped(), it.value.escape_ascii(), it.commit_ts.0)
         }));
-        (pages, remaining) = (pages + 1, page.remaining);
+        pages += 1;
+        remaining = page.remaining;
     }
     assert_eq!(found, ["over=3@30", "over=2@11", "twice=4@40", "twice=3@30"]);
     assert_eq!(pages, 2);

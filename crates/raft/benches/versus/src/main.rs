@@ -213,7 +213,8 @@ fn print_proposals(rows: &[Row]) {
             format!("{:>8} {:>8}", "kiva", "raft-rs")
         }
     };
-    let (wide, narrow) = (names(true), names(false));
+    let wide = names(true);
+    let narrow = names(false);
     println!("voters burst bytes {wide} {wide} {narrow} {narrow}");
     for row in rows {
         let Job::Propose { voters, burst, bytes } = row.job else { continue };

@@ -229,7 +229,8 @@ impl Leader {
 
     /// Confirms the reads of all rounds that a quorum has acknowledged.
     pub(super) fn confirm_rounds(&mut self, state: &mut State) {
-        let (id, newest) = (state.id(), self.rounds.newest);
+        let id = state.id();
+        let newest = self.rounds.newest;
         let answered = |progress: &Progress| {
             let round = if progress.id == id { newest } else { progress.acked_round };
             (progress.joint_role, round.0)

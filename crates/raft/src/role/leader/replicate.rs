@@ -123,7 +123,8 @@ impl Leader {
         match self.slice_from(state, next, bytes_max) {
             Ok(slice) => {
                 let progress = &mut self.progress[position];
-                let (commit, round) = (state.log.commit(), self.rounds.newest());
+                let commit = state.log.commit();
+                let round = self.rounds.newest();
                 let entries = slice.entries();
                 progress.on_append_sent(slice.last(), entries.len(), entries.size(), commit);
                 // Remaining entries follow with the next [`Ready`](crate::Ready).

@@ -270,7 +270,8 @@ fn play(are_guests: bool) {
     let workers = Arc::new(LoopWorkers::new(moment(50)));
     let mailbox = Mailbox::new();
     mailbox.set_waker(workers.clone());
-    let (counts, changed) = (Mutex::default(), Condvar::new());
+    let counts = Mutex::default();
+    let changed = Condvar::new();
     let shared = Arc::new(Loop { workers, mailbox: mailbox.clone(), counts, changed });
     let roles = [WorkerRole::Worker, WorkerRole::Worker, WorkerRole::Ticker];
     let members = roles.map(|role| {

@@ -233,8 +233,10 @@ fn malformed_pairs_are_not_installed() {
 #[test]
 fn a_staged_snapshot_has_no_file_and_is_invisible_until_it_is_installed() {
     let old = rows(&["default bb old"]);
-    let (target, (disk, dir)): (Arc<dyn Engine>, _) = (Arc::new(engine(&old)), empty_dir());
-    let (dir, chunks) = (dir.with_staging(&target, 0), sample_chunks(id(7, 3, 17)));
+    let target: Arc<dyn Engine> = Arc::new(engine(&old));
+    let (disk, dir) = empty_dir();
+    let dir = dir.with_staging(&target, 0);
+    let chunks = sample_chunks(id(7, 3, 17));
     receive(&dir, &[&chunks[..2], &chunks[3..]].concat()).expect_err("a chunk is missing");
     let received = receive(&dir, &chunks).expect("receives");
     assert_eq!((names(&disk), dir.list(), contents(&*target)), (vec![], vec![], old));

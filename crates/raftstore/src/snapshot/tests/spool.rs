@@ -47,7 +47,8 @@ fn chunks_keep_their_order_in_every_interleaving_and_after_a_failed_write() {
     let expected = sample_chunks(id(7, 3, 17));
     for (pattern, failure) in (0..256).flat_map(|it| (0..=8).map(move |at| (it, at))) {
         let (disk, dir) = empty_dir();
-        let (mut spool, mut chunks) = (outdated(&dir, 0).0, Vec::new());
+        let mut spool = outdated(&dir, 0).0;
+        let mut chunks = Vec::new();
         for step in 0..8 {
             if step == failure {
                 disk.fail_next(DiskOperation::Write);

@@ -26,7 +26,8 @@ fn lose_log(cluster: &mut TestCluster, store: u64) {
 }
 
 fn tell_removed(cluster: &mut TestCluster, store: u64, epoch: Epoch) {
-    let (region, peer) = (region_id(REGION), peer(store));
+    let region = region_id(REGION);
+    let peer = peer(store);
     let command = PlacementCommand::PeerRemoved { region, peer, epoch };
     cluster.router(store).on_placement_command(command);
     cluster.tick(2);

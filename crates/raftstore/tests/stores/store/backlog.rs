@@ -26,8 +26,8 @@ fn with_slow_store(options: Options, is_disk: bool) -> TestCluster {
 fn write(cluster: &mut TestCluster, ticks: u8) {
     for tick in 0..ticks {
         for key in KEYS {
-            let (replica, batch) =
-                (cluster.replica(1, key).expect("leads"), put_batch(key, &[tick; 1000]));
+            let replica = cluster.replica(1, key).expect("leads");
+            let batch = put_batch(key, &[tick; 1000]);
             cluster.run(replica.propose(replica.term(), batch, Box::new(()))).expect("commits");
         }
         cluster.tick(1);
@@ -167,7 +167,8 @@ fn the_deletion_of_a_long_log_is_paced() {
     let mut cluster = with_slow_store(Options { log_gc_ticks: 5, ..Options::new(7) }, true);
     write(&mut cluster, 130);
     assert_catches_up(&mut cluster);
-    let (store, mut pauses) = (cluster.store(1), Vec::new());
+    let store = cluster.store(1);
+    let mut pauses = Vec::new();
     let dropped = || store.opened.log.status().segments_dropped;
     log_gc::flush_and_compact(&store.engine, &store.opened.log, || pauses.push(dropped()))
         .expect("collects");

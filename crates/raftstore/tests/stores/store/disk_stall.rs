@@ -62,7 +62,7 @@ fn a_leader_stays_if_the_quorum_needs_its_disk() {
         let mut cluster = TestCluster::new(voters);
         let term = cluster.elect(1);
         cluster.put(1, "k", "old").unwrap();
-        for store in dead {
+        if let Some(store) = dead {
             cluster.isolate(store);
         }
         cluster.store(1).is_disk_stalled = true;

@@ -59,7 +59,8 @@ fn the_only_replica_moves_to_the_emptiest_store() {
     let alone = [region(1, &[4])];
     let mut cluster = stores([(1, 6), (2, 8), (3, 8), (4, 16)], 1);
     assert_eq!(move_of(&alone, &cluster), Some((1, 4, 1)));
-    let (mut report, fresh) = (alone[0].clone(), PeerId::new(99));
+    let mut report = alone[0].clone();
+    let fresh = PeerId::new(99);
     report.leader = report.region.peers.first().copied();
     let plan = OperatorPlan::ReplacePeer { old: report.region.peers[0], store: store(1) };
     let steps = plan.steps(&report, &cluster, fresh).unwrap();
@@ -166,7 +167,8 @@ fn balancing_ends_and_nothing_moves_back() {
         }
         cluster
     };
-    let (mut next, mut last) = (RegionId::new(1).unwrap(), BTreeMap::new());
+    let mut next = RegionId::new(1).unwrap();
+    let mut last = BTreeMap::new();
     let mut quiet = 0;
     for round in 0.. {
         // Two fifths of 180 peers have to move.
@@ -191,6 +193,7 @@ fn balancing_ends_and_nothing_moves_back() {
         known.observe(report).unwrap();
     }
     let weights: Vec<_> = weigh(&known).stores.values().map(|store| store.weight_bytes).collect();
-    let (least, most) = (weights.iter().min().unwrap(), weights.iter().max().unwrap());
+    let least = weights.iter().min().unwrap();
+    let most = weights.iter().max().unwrap();
     assert!(most - least <= 4 * SIZE, "{weights:?}");
 }

@@ -51,7 +51,8 @@ fn read_load_is_spread_by_leader_transfers() {
     // The first heartbeats of the new leaders report no load yet.
     let mut after: Vec<_> = all.collect();
     for (report, on) in after.iter_mut().zip([2, 3]) {
-        (report.leader, report.load) = (Some(peer(on)), RegionLoad::default());
+        report.leader = Some(peer(on));
+        report.load = RegionLoad::default();
     }
     assert_eq!(plans(after, &mut moved), []);
 }

@@ -29,7 +29,8 @@ fn report(number: u64, stores: &[u64]) -> RegionHeartbeat {
     let peers: Vec<_> = stores.iter().map(peer).collect();
     let end = if number == COUNT { Vec::new() } else { key(number) };
     let region = fixtures::region(number, key(number - 1), end, Epoch::FIRST, peers.clone());
-    let (leader, size_bytes) = (Some(peers[0]), 1);
+    let leader = Some(peers[0]);
+    let size_bytes = 1;
     RegionHeartbeat { leader, term: RaftTerm(6), size_bytes, ..RegionHeartbeat::new(region) }
 }
 
@@ -140,7 +141,8 @@ fn the_label_with_the_highest_index_can_deny_merges() {
         rule(2, "merge_option", "allow", (4, 5)),
         rule(3, "schedule", "deny", (6, 6)),
     ];
-    let (regions, mut cluster) = (row(&[1, 2, 3]), ClusterView::healthy(4, 3));
+    let regions = row(&[1, 2, 3]);
+    let mut cluster = ClusterView::healthy(4, 3);
     Arc::make_mut(&mut cluster.region_labels).apply(LabelPatch { put, ..LabelPatch::default() });
     let plans: Vec<_> =
         regions.iter().take(7).map(|it| merge(it, &cluster, &regions, |_| false)).collect();

@@ -76,13 +76,15 @@ impl TestScheduler {
     fn elect(&mut self, ahead_ms: i64) {
         self.clock.set_wall_ms(self.reading(ahead_ms));
         let records = Arc::new(SharedRecords(self.engine.clone()));
-        let (view, clock) = (self.engine.snapshot(), Arc::new(self.clock.clone()));
+        let view = self.engine.snapshot();
+        let clock = Arc::new(self.clock.clone());
         self.scheduler = Scheduler::open(records, &*view, clock, SchedulerFlaws::NONE).unwrap();
         done(self.scheduler.maintain()).unwrap();
     }
 
     fn report(&self, node: ClusterNode, ahead_ms: i64) {
-        let (wall_ms, is_leader) = (Some(self.reading(ahead_ms)), node == member(1));
+        let wall_ms = Some(self.reading(ahead_ms));
+        let is_leader = node == member(1);
         self.scheduler
             .on_node_report(node, NodeReport { wall_ms, is_leader, ..Default::default() });
     }

@@ -62,7 +62,8 @@ pub(crate) fn instruction(instruction: &Instruction) -> String {
         Action::Split(keys) => format!("split at {} keys", keys.len()),
         Action::Merge(target) => format!("merge into region {}", target.id),
     };
-    let (region, epoch) = (instruction.region, instruction.epoch);
+    let region = instruction.region;
+    let epoch = instruction.epoch;
     let leader = peer(&instruction.leader);
     format!("→ {leader} region {region} epoch={}.{}: {action}", epoch.conf_ver, epoch.version)
 }
@@ -73,7 +74,8 @@ pub(crate) fn operator(view: &OperatorView) -> String {
 
 pub(crate) fn outcome(outcome: &OperatorOutcome) -> String {
     let OperatorOutcome { region, description, task, status, done, .. } = outcome;
-    let (steps, took) = (outcome.steps.len(), outcome.took.as_secs());
+    let steps = outcome.steps.len();
+    let took = outcome.took.as_secs();
     let by = if task.is_empty() { "hand" } else { task };
     format!(
         "{status:?} region {region}: {description} by {by}, {done} of {steps} steps in {took} s"

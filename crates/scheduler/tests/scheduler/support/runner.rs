@@ -175,10 +175,15 @@ impl Runner {
     /// heartbeat with its region as before, except for these changes. If the heartbeat is rejected,
     /// the leader forgets the changes.
     fn report(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
-        let (range, epoch) = (args.text("range"), args.text("epoch"));
-        let (peers, leader, term) = (args.text("peers"), args.text("leader"), args.text("term"));
-        let (pending, down) = (args.text("pending"), args.text("down"));
-        let (size, is_joint) = (args.text("size"), args.flag("joint")?);
+        let range = args.text("range");
+        let epoch = args.text("epoch");
+        let peers = args.text("peers");
+        let leader = args.text("leader");
+        let term = args.text("term");
+        let pending = args.text("pending");
+        let down = args.text("down");
+        let size = args.text("size");
+        let is_joint = args.flag("joint")?;
         let region: u64 = args.next("a region")?.parse()?;
         args.finish()?;
         let new =
@@ -224,7 +229,8 @@ impl Runner {
     /// sends a heartbeat; with `all`, it continues until there are no more instructions. With
     /// `pending`, new peers have not caught up.
     fn execute(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
-        let (is_pending, all) = (args.flag("pending")?, args.flag("all")?);
+        let is_pending = args.flag("pending")?;
+        let all = args.flag("all")?;
         let region: u64 = args.next("a region")?.parse()?;
         args.finish()?;
         let mut lines = Vec::new();
@@ -272,7 +278,8 @@ impl Runner {
             "merge" => ManualOperatorKind::MergeInto(0),
             kind => return Err(format!("unknown kind {kind}").into()),
         };
-        let (region, store) = (args.next("a region")?.parse()?, args.next("a store")?.parse()?);
+        let region = args.next("a region")?.parse()?;
+        let store = args.next("a store")?.parse()?;
         args.finish()?;
         let kind = match kind {
             ManualOperatorKind::MergeInto(_) => ManualOperatorKind::MergeInto(store),
@@ -313,7 +320,8 @@ impl Runner {
 
     /// `set NAME VALUE`: changes a setting.
     fn set(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
-        let (name, value) = (args.next("a name")?, args.next("a value")?);
+        let name = args.next("a name")?;
+        let value = args.next("a value")?;
         args.finish()?;
         Ok(refused(done(self.scheduler.set_setting(name, value))))
     }
@@ -333,9 +341,13 @@ impl Runner {
     /// a placement rule, or removes it if its count is 0. With `group=NAME` it belongs to that
     /// group, and may have `role=leader` and `apart=LABEL`.
     fn rule(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
-        let (count, level) = (args.number_or("count", 1)?, args.number_or("level", 0)?);
-        let (role, on, range) = (args.text("role"), args.text("on"), args.text("range"));
-        let (group, apart) = (args.text("group"), args.text("apart"));
+        let count = args.number_or("count", 1)?;
+        let level = args.number_or("level", 0)?;
+        let role = args.text("role");
+        let on = args.text("on");
+        let range = args.text("range");
+        let group = args.text("group");
+        let apart = args.text("apart");
         let is_leader = role == Some("leader");
         let name = args.next("a name")?.to_owned();
         args.finish()?;
@@ -376,10 +388,12 @@ impl Runner {
     /// `label KEY VALUE RANGE [seconds=N]`: labels the regions of a range, for this time.
     fn label(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
         let ttl = args.text("seconds").map(str::parse).transpose()?.map(Duration::from_secs);
-        let (key, value) = (args.next("a key")?.to_owned(), args.next("a value")?.to_owned());
+        let key = args.next("a key")?.to_owned();
+        let value = args.next("a value")?.to_owned();
         let ranges = vec![parse_range(args.next("a range")?)?];
         args.finish()?;
-        let (name, labels) = (key.clone(), vec![RegionLabel { key, value, ttl }]);
+        let name = key.clone();
+        let labels = vec![RegionLabel { key, value, ttl }];
         let put = vec![LabelRule { name, index: 0, labels, ranges, start_ms: 0 }];
         let patch = LabelPatch { put, ..LabelPatch::default() };
         Ok(refused(done(self.scheduler.patch_region_labels(patch))))

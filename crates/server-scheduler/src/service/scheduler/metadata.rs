@@ -61,7 +61,8 @@ impl SchedulerService {
         sender: Option<&Identity>,
         cursor: Bytes,
     ) -> Result<ExportMetadataResponse, Status> {
-        let (mut page, mut all) = (ExportMetadataResponse::default(), Vec::new());
+        let mut page = ExportMetadataResponse::default();
+        let mut all = Vec::new();
         if let Some((member, view)) = self.etcd_as_root(sender).await? {
             let groups = view.range(&kiva_etcd::keys::prefix(RESOURCE_GROUPS)).map_err(status)?;
             all.extend(groups.kvs.iter().map(etcd_record));
@@ -151,7 +152,9 @@ impl SchedulerService {
         records: Vec<MetadataRecord>,
     ) -> Result<Vec<String>, Status> {
         let malformed = |_| Status::invalid_argument("malformed record of etcd");
-        let (mut warnings, mut import, mut users) = (Vec::new(), Import::default(), None);
+        let mut warnings = Vec::new();
+        let mut import = Import::default();
+        let mut users = None;
         let policy_before = self.scheduler.auth_policy().version;
         for MetadataRecord { key, value } in records {
             if key.starts_with(ETCD_KEY) {
@@ -161,7 +164,8 @@ impl SchedulerService {
             } else if key == ETCD_USERS {
                 users = Some(AuthState::decode(value).map_err(malformed)?);
             } else {
-                let (key, name) = (String::from_utf8_lossy(&key), sender.map(|it| &*it.name));
+                let key = String::from_utf8_lossy(&key);
+                let name = sender.map(|it| &*it.name);
                 let imported = self.scheduler.import_setting(&key, &value, name).await;
                 warnings.extend(imported.map_err(|lost| ends_stream(lost.into()))?);
             }

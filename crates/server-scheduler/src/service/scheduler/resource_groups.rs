@@ -234,10 +234,8 @@ impl ResourceManager for SchedulerService {
         let GetResourceGroupRequest { resource_group_name: name, keyspace_id, with_ru_stats } =
             request.into_inner();
         let mut group = self.find_group(keyspace_id, &name).await?;
-        if with_ru_stats {
-            if let Some(group) = &mut group {
-                self.add_stats(group);
-            }
+        if with_ru_stats && let Some(group) = &mut group {
+            self.add_stats(group);
         }
         let error = group.is_none().then(|| not_found(&name));
         Ok(Response::new(GetResourceGroupResponse { error, group }))

@@ -126,7 +126,8 @@ impl Cluster {
         let mut scheduler = self.scheduler_client().await;
         let header = Some(self.header().await);
         loop {
-            let (header, region_key) = (header.clone(), key.to_vec().into());
+            let header = header.clone();
+            let region_key = key.to_vec().into();
             let request = GetRegionRequest { header, region_key, ..Default::default() };
             let response = scheduler.get_region(request).await;
             let response = response.expect("the scheduler answers").into_inner();

@@ -37,7 +37,8 @@ type Reports = (mpsc::Sender<RegionHeartbeatRequest>, Streaming<RegionHeartbeatR
 /// Two regions that meet at `m`. Their leaders are known while the stream is open.
 async fn halves(world: &mut TestScheduler) -> ([metapb::Region; 2], Reports) {
     let (store, whole) = world.bootstrap().await;
-    let (id, peer) = (world.alloc().await, world.alloc().await);
+    let id = world.alloc().await;
+    let peer = world.alloc().await;
     let left = region(id, "", "m", 2, &[(peer, store.id)]);
     let right = metapb::Region { start_key: "m".into(), region_epoch: left.region_epoch, ..whole };
     let (reports, mut answers) = world.heartbeats().await;
@@ -64,8 +65,10 @@ async fn regions_are_looked_up_many_at_a_time() {
         keys: keys.iter().map(|&key| key.into()).collect(),
         prev_keys: prev_keys.iter().map(|&key| key.into()).collect(),
     };
-    let (early, first) = (ask(&["a"], &[], &[]), ask(&["z", "a", "b"], &["z", "a"], &[99]));
-    let (second, none) = (ask(&["m"], &[], &[2]), ask(&[], &[], &[]));
+    let early = ask(&["a"], &[], &[]);
+    let first = ask(&["z", "a", "b"], &["z", "a"], &[99]);
+    let second = ask(&["m"], &[], &[2]);
+    let none = ask(&[], &[], &[]);
     requests.send(early).await.unwrap();
     let answer = answers.message().await.unwrap().unwrap();
     assert_eq!(refusal(answer.header).0, ErrorType::NotBootstrapped);

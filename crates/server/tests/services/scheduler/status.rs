@@ -21,7 +21,8 @@ impl OneStore {
         let mut scheduler = TestScheduler::start(dir).await;
         let (store, region) = scheduler.bootstrap().await;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (id, region_id) = (StoreId::new(store.id).unwrap(), region.id);
+        let id = StoreId::new(store.id).unwrap();
+        let region_id = region.id;
         let store = metapb::Store { address: listener.local_addr().unwrap().to_string(), ..store };
         let request = PutStoreRequest { header: scheduler.header(), store: Some(store) };
         scheduler.pd.put_store(request).await.unwrap();

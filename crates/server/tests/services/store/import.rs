@@ -48,7 +48,8 @@ async fn ingest(cluster: &Cluster, context: &Context, ssts: Vec<SstMeta>) -> Opt
 
 /// Counts the keys of the region, from `start` on.
 async fn count(cluster: &Cluster, context: &Context, start: usize) -> usize {
-    let (context, start_key) = (Some(context.clone()), key(start));
+    let context = Some(context.clone());
+    let start_key = key(start);
     let scan = ScanRequest {
         context,
         start_key,
@@ -68,7 +69,8 @@ async fn an_ingestion_continues_across_a_split() {
     let uploaded = upload(&cluster, &context, 10, &Vec::from_iter(0..40_000)).await;
     let split = async {
         while count(&cluster, &context, 4_090).await == 0 {}
-        let (context, split_key) = (Some(context.clone()), key(39_000));
+        let context = Some(context.clone());
+        let split_key = key(39_000);
         let request = SplitRegionRequest { context, split_key, ..Default::default() };
         cluster.store_client().await.split_region(request).await.unwrap().into_inner()
     };

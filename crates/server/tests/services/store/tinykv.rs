@@ -64,13 +64,16 @@ impl TinyClient {
     }
 
     async fn get(&mut self, version: u64, key: &'static str) -> kvrpcpb::GetResponse {
-        let (context, key, version) = (self.context.clone(), key.into(), at(version));
+        let context = self.context.clone();
+        let key = key.into();
+        let version = at(version);
         let request = kvrpcpb::GetRequest { context, key, version, ..Default::default() };
         self.store.kv_get(request).await.unwrap().into_inner()
     }
 
     async fn values(&mut self, version: u64) -> Vec<Bytes> {
-        let (context, version) = (self.context.clone(), at(version));
+        let context = self.context.clone();
+        let version = at(version);
         let request = kvrpcpb::ScanRequest { context, limit: 9, version, ..Default::default() };
         let pairs = self.store.kv_scan(request).await.unwrap().into_inner().pairs;
         pairs.into_iter().map(|pair| pair.value).collect()
@@ -92,7 +95,8 @@ impl TinyClient {
     }
 
     async fn raw_scan(&mut self, start: &'static str, limit: u32, cf: &str) -> RawScanResponse {
-        let (context, start_key) = (self.context.clone(), start.into());
+        let context = self.context.clone();
+        let start_key = start.into();
         let request = RawScanRequest { context, start_key, limit, cf: cf.into() };
         self.store.raw_scan(request).await.unwrap().into_inner()
     }
@@ -205,7 +209,8 @@ async fn a_raw_scan_has_its_column_family_and_its_error_in_other_fields() {
         let request = kvrpcpb::RawPutRequest { cf: cf.into(), ..put(&context, key, key) };
         client.store.raw_put(request).await.unwrap();
     }
-    let (key, cf) = ("b".into(), String::new());
+    let key = "b".into();
+    let cf = String::new();
     let delete =
         kvrpcpb::RawDeleteRequest { context: Some(context.clone()), key, cf, for_cas: false };
     client.store.raw_delete(delete).await.unwrap();
@@ -225,7 +230,8 @@ async fn a_raw_scan_has_its_column_family_and_its_error_in_other_fields() {
 async fn the_scheduler_names_its_members_stores_and_timestamps() {
     let cluster = Cluster::start("1");
     let mut scheduler = SchedulerClient::new(cluster.scheduler_channel().await);
-    let (header, context) = (Some(cluster.header().await), cluster.context().await);
+    let header = Some(cluster.header().await);
+    let context = cluster.context().await;
 
     let members = scheduler.get_members(pdpb::GetMembersRequest::default()).await.unwrap();
     let leader = members.into_inner().leader.unwrap();
@@ -255,7 +261,8 @@ async fn the_scheduler_names_its_members_stores_and_timestamps() {
 async fn the_scheduler_finds_regions_with_encoded_boundaries() {
     let cluster = Cluster::start("1");
     let mut scheduler = SchedulerClient::new(cluster.scheduler_channel().await);
-    let (header, context) = (Some(cluster.header().await), Some(cluster.context().await));
+    let header = Some(cluster.header().await);
+    let context = Some(cluster.context().await);
     let split_keys = vec!["m".into()];
     let split =
         kvrpcpb::SplitRegionRequest { context, split_keys, is_raw_kv: true, ..Default::default() };

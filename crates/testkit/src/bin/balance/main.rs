@@ -20,7 +20,8 @@ it runs all but the largest; --svg plots the last one.
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
-    let (mut cases, mut plot_file) = (Vec::new(), None);
+    let mut cases = Vec::new();
+    let mut plot_file = None;
     while let Some(argument) = arguments.next() {
         match (argument.as_str(), Case::from_name(&argument)) {
             (_, Some(case)) => cases.push(case),

@@ -25,7 +25,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let options = Options::from_args();
     let workloads = &options.workload;
-    let (mut totals, mut failed) = (RunTotals::default(), 0_u64);
+    let mut totals = RunTotals::default();
+    let mut failed = 0_u64;
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let workload = workloads[(seed % workloads.len() as u64) as usize];
         if options.quiet {
@@ -85,7 +86,8 @@ fn main() -> ExitCode {
 }
 
 fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String {
-    let (name, seconds) = (workload.name(), options.seconds);
+    let name = workload.name();
+    let seconds = options.seconds;
     format!(
         "cargo sim --seed {seed} --workload {name} \
          --seconds {seconds}{}",

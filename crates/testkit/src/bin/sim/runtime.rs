@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 /// Runs a function, and returns its CPU time, or the elapsed time where the system does not report
 /// CPU time.
 pub(crate) fn timed<T>(run: impl FnOnce() -> T) -> (T, Duration) {
-    let (start, used) = (Instant::now(), processor_time());
+    let start = Instant::now();
+    let used = processor_time();
     let result = run();
     let took = used.and_then(|used| processor_time()?.checked_sub(used));
     (result, took.unwrap_or_else(|| start.elapsed()))

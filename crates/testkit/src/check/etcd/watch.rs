@@ -24,7 +24,8 @@ pub struct StreamLog {
 impl StreamLog {
     pub(super) fn check(&self, history: &EtcdHistory) -> Checked {
         // First revision that each open watch has not got.
-        let (mut positions, mut seen) = (BTreeMap::new(), 1);
+        let mut positions = BTreeMap::new();
+        let mut seen = 1;
         for response in &self.responses {
             self.check_response(history, response, &mut positions, seen)
                 .map_err(|violation| format!("{violation}: {response:?} of {:?}", self.watches))?;
@@ -40,7 +41,8 @@ impl StreamLog {
         positions: &mut BTreeMap<i64, i64>,
         seen: i64,
     ) -> Checked {
-        let (id, revision) = (response.watch_id, response.header.ok_or("no header")?.revision);
+        let id = response.watch_id;
+        let revision = response.header.ok_or("no header")?.revision;
         if response.created {
             let start = self.watches.get(&id).ok_or("a refused watch")?.start_revision;
             positions.insert(id, if start == 0 { revision + 1 } else { start });
@@ -50,7 +52,8 @@ impl StreamLog {
             return Err("a response for no open watch".to_owned());
         }
         if response.canceled {
-            let (position, compacted) = (positions.remove(&id), response.compact_revision);
+            let position = positions.remove(&id);
+            let compacted = response.compact_revision;
             let is_right = position < Some(compacted) && compacted <= history.compaction_requested;
             return if is_right || compacted == 0 {
                 Ok(())

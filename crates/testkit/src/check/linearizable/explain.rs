@@ -53,7 +53,8 @@ pub(super) fn violation(
         first || last || recent.iter().any(|o| is(&o)) || (overlaps && !is_old)
     };
     let context = operations.iter().filter(|o| is_shown(o)).map(|&o| o.clone()).collect();
-    let (key, witness) = (witness.key.clone(), witness.clone());
+    let key = witness.key.clone();
+    let witness = witness.clone();
     Box::new(Violation { key, witness, reason, possible_values, context })
 }
 

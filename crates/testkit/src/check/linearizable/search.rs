@@ -153,7 +153,8 @@ impl ValueIds {
                 if from == to { Effect::Read(from) } else { Effect::Swap { from, to } }
             }
             (KvOp::CompareAndSwap { expected, new }, OpOutcome::Unknown) => {
-                let (from, to) = (self.number(expected.as_ref()), self.number(Some(new)));
+                let from = self.number(expected.as_ref());
+                let to = self.number(Some(new));
                 if from == to {
                     return Ok(None);
                 }

@@ -123,7 +123,8 @@ impl SimClient {
 
     /// Sends a request, and returns the reply with the region that served it.
     async fn request_region(&self, body: RequestBody) -> Result<(StoreReply, Region), OpError> {
-        let (is_read, is_idempotent) = (body.is_read(), body.is_idempotent());
+        let is_read = body.is_read();
+        let is_idempotent = body.is_idempotent();
         let mut number = self.next_request_number();
         let mut avoids_leader = number.is_multiple_of(NON_LEADER_INTERVAL);
         // Some reads go to followers.

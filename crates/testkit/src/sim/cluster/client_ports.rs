@@ -118,7 +118,8 @@ impl SimPorts {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreReply, CallError>> {
-        let (ports, store) = (self.clone(), Host::Store(store.id));
+        let ports = self.clone();
+        let store = Host::Store(store.id);
         let (call, answer) = self.calls.call_with_id(self.host, store, request);
         Box::pin(async move {
             match with_timeout(&ports.clock, timeout, ports.await_reply(store, call, answer)).await
@@ -176,7 +177,8 @@ impl SimPorts {
             if let Some(reply) = with_timeout(&self.clock, KEEP_ALIVE.0, answer.as_mut()).await {
                 return reply;
             }
-            let (target, body) = (CommandContext::default(), RequestBody::IsRunning(call));
+            let target = CommandContext::default();
+            let body = RequestBody::IsRunning(call);
             let ping = self.calls.call(self.host, store, StoreRequest { target, body });
             if !matches!(
                 with_timeout(&self.clock, KEEP_ALIVE.1, ping).await,
@@ -238,8 +240,10 @@ impl StorePort for SimPorts {
         call: RawSnapshotCall,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
-        let (target, body) = (CommandContext::default(), RequestBody::RawSnapshot(Box::new(call)));
-        let (ports, store) = (self.clone(), store.clone());
+        let target = CommandContext::default();
+        let body = RequestBody::RawSnapshot(Box::new(call));
+        let ports = self.clone();
+        let store = store.clone();
         let skew = SimRng::from_seed(self.next_seed()).duration(&SNAPSHOT_SKEW);
         Box::pin(async move {
             ports.clock.sleep(skew).await;

@@ -207,7 +207,8 @@ impl SimConfig {
     /// Makes the stores host etcd's group. Its sizes are often tiny, so that revisions span
     /// entries, watches fall out of the ring, and responses have fragments.
     pub fn host_etcd(&mut self, rng: &SimRng) {
-        let (mut rng, default) = (rng.stream("etcd"), kiva_etcd::Options::default());
+        let mut rng = rng.stream("etcd");
+        let default = kiva_etcd::Options::default();
         self.options.hibernate_ticks = 1 << 40;
         self.etcd = Some(kiva_etcd::Options {
             request_size_max: 2_000,

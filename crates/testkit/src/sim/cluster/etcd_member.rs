@@ -88,7 +88,8 @@ impl SimEtcdMember {
     }
 
     pub(super) async fn serve(&self, call: EtcdCall) -> EtcdResult<EtcdReply> {
-        let (member, caller) = (&self.member, &Caller::default());
+        let member = &self.member;
+        let caller = &Caller::default();
         let (header, result) = match call {
             EtcdCall::Kv(Operation::RequestRange(it)) => {
                 let response = if it.range_end.is_empty() {

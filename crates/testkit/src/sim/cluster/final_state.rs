@@ -60,7 +60,8 @@ impl SimCluster {
     /// data on all replicas, and no data of removed peers.
     pub(super) fn check_converged(&self) -> Result<(), String> {
         for machine in &self.machines {
-            let (host, view) = (machine.host, machine.dir.engine.snapshot());
+            let host = machine.host;
+            let view = machine.dir.engine.snapshot();
             let here = meta::load_regions(&*view).map_err(|error| error.to_string())?;
             let is_member = |(record, _): &(RegionRecord, _)| {
                 let known = self.placement.record(record.region.id);
@@ -93,7 +94,8 @@ impl SimCluster {
                 found.push((machine.host, self.invariants.data_hash(&*view, &region.range)));
             }
             if let Some((host, _)) = found.iter().find(|(_, data)| *data != found[0].1) {
-                let (one, id) = (found[0].0, region.id);
+                let one = found[0].0;
+                let id = region.id;
                 return Err(format!("{host} and {one} have different data of region {id}"));
             }
         }

@@ -152,7 +152,8 @@ impl InvariantChecker {
 
     /// Checks that the recovered log has the vote and the acknowledged entries of a peer.
     fn check_recovered_log(&mut self, region: RegionId, status: &PeerStatus) {
-        let (peer, hard_state) = (status.peer.id, status.raft.hard_state);
+        let peer = status.peer.id;
+        let hard_state = status.raft.hard_state;
         let vote_for = self.votes.get(&(region, peer, hard_state.term)).copied();
         if vote_for.is_some() && vote_for != hard_state.vote {
             let found = hard_state.vote;
@@ -235,7 +236,8 @@ impl InvariantChecker {
             let found = (previous, payload_hash(&entry.payload));
             let known = *self.sent_entries.entry((region, entry.id())).or_insert(found);
             if known != found {
-                let (id, before) = (entry.id(), known.0);
+                let id = entry.id();
+                let before = known.0;
                 self.fail(format!(
                     "entry {id} follows {previous} in one log and {before} in another"
                 ));
@@ -256,7 +258,8 @@ impl InvariantChecker {
         let Some(region) = region_id(status) else { return false };
         let peer = status.peer.id;
         let raft = &status.raft;
-        let (term, commit) = (raft.hard_state.term, raft.hard_state.commit);
+        let term = raft.hard_state.term;
+        let commit = raft.hard_state.commit;
         let mut is_new = false;
         if let Some(RegionRecord { region: here, .. }) = status.record.as_deref() {
             self.ranges.entry((region, here.epoch.version)).or_insert_with(|| here.range.clone());

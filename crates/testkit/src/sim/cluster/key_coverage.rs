@@ -38,7 +38,8 @@ impl KeyCoverage {
         regions.sort_by_key(|region| region.epoch.version);
         let mut has_changed = false;
         for region in regions {
-            let (id, version) = (region.id, region.epoch.version);
+            let id = region.id;
+            let version = region.epoch.version;
             if let Some(known) = self.seen.get(&(id, version)) {
                 if *known != region.range {
                     return Err(format!("region {id} has two ranges in version {version}"));

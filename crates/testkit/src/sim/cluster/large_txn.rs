@@ -25,7 +25,8 @@ impl SimClient {
         for key in request.keys_mut() {
             *key = keys::wire(self.ports.api, KeyMode::Txn, key);
         }
-        let (mut requests, mut all) = (VecDeque::from([request]), LargeTxnReply::Done);
+        let mut requests = VecDeque::from([request]);
+        let mut all = LargeTxnReply::Done;
         while let Some(mut request) = requests.pop_front() {
             let first =
                 request.keys().first().map(|key| key.encode()).expect("the request has keys");

@@ -230,7 +230,8 @@ impl Machine {
 
     /// Cancels injected crashes.
     pub(super) fn clear_faults(&mut self) {
-        (self.planned_crash, self.restart_at) = (None, None);
+        self.planned_crash = None;
+        self.restart_at = None;
         self.dir.log_disk.crash_after(u64::from(u32::MAX));
         if let Some(process) = &mut self.process {
             process.request_delays = Probability::NEVER;
@@ -261,7 +262,8 @@ impl Machine {
 
     /// Replaces the disk by an empty one; peers with ids below `below` are lost.
     pub(super) fn lose_disk(&mut self, below: u64) {
-        (self.is_paused, self.has_lost_power) = (false, true);
+        self.is_paused = false;
+        self.has_lost_power = true;
         self.process = None;
         self.dir = Directory { id: self.dir.id, ..self.empty_directory() };
         self.lost_below = below;

@@ -234,7 +234,7 @@ impl StoreProcess {
 
     /// Changes the completion time of the write in progress.
     pub(super) fn set_sync_due(&mut self, due: Moment) {
-        for write in &mut self.unsynced {
+        if let Some(write) = &mut self.unsynced {
             write.due = due;
         }
     }
@@ -494,7 +494,8 @@ impl StoreProcess {
     /// Returns true when unapplied entries may change the members or the range of the region.
     pub(super) fn may_reconfigure(&self, status: &PeerStatus) -> bool {
         let Some(record) = &status.record else { return true };
-        let (applied, last) = (status.state.applied.index, status.raft.last);
+        let applied = status.state.applied.index;
+        let last = status.raft.last;
         if last == applied {
             return false;
         }
@@ -565,7 +566,8 @@ impl StoreProcess {
 
     fn finish_sending(&mut self, stream: u64, arrived: bool) {
         let Some(OutgoingStream { envelope, .. }) = self.sending.remove(&stream) else { return };
-        let (region, to) = (envelope.region, envelope.to);
+        let region = envelope.region;
+        let to = envelope.to;
         self.inbox.report(&Feedback::SnapshotSent { region, to, arrived });
     }
 

@@ -331,7 +331,8 @@ impl RandomPlacement {
 
     fn next_step(&mut self, region: RegionId, now: Moment) -> Option<PlacementCommand> {
         let known = self.known.get(&region)?;
-        let (record, leader) = (known.record.clone(), known.leader);
+        let record = known.record.clone();
+        let leader = known.leader;
         let epoch = record.region.epoch;
         let goals = self.goals.entry(region).or_default();
         if let Some((goal, until, started)) = &goals.current {

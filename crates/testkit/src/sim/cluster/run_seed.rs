@@ -331,7 +331,8 @@ pub fn simulate_clients(
         }
         config.loses_range_journal = kind == WorkloadKind::Backup && !seed.is_multiple_of(2);
         if kind == WorkloadKind::RawSnapshots {
-            (config.changes_members, config.spares_majority) = (true, true);
+            config.changes_members = true;
+            config.spares_majority = true;
             config.enable_splits(&sim.rng);
             config.merge_probability = Probability::percent(30);
             let boundary =

@@ -18,14 +18,16 @@ impl SimCluster {
         let mut leads = false;
         let machine = &self.machines[position];
         let Some(process) = &machine.process else { return };
-        let (mut all, mut stepped) = (process.store.statuses(), process.store.stepped_statuses());
+        let mut all = process.store.statuses();
+        let mut stepped = process.store.stepped_statuses();
         let statuses: &mut dyn Iterator<Item = _> =
             if has_ticked { &mut all } else { &mut stepped };
         for status in statuses {
             if !self.invariants.has_changed(machine.dir.id, &status) {
                 continue;
             }
-            let (peer, raft) = (&status.peer, &status.raft);
+            let peer = &status.peer;
+            let raft = &status.raft;
             sim.trace.record(
                 self.time.now(),
                 machine.host,

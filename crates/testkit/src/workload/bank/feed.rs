@@ -36,7 +36,8 @@ impl BankClient {
     /// Consumes the feed until the workload stops, and all commits until then are received.
     pub(super) async fn consume_feed(&mut self) {
         let barrier = self.client.number.is_multiple_of(2).then(|| self.client.number.to_string());
-        let (mut saved, mut end) = (FeedCopy::default(), None);
+        let mut saved = FeedCopy::default();
+        let mut end = None;
         loop {
             let ended = match self.start_feed(saved.resolved(), barrier.clone()).await {
                 Ok(feed) => self.consume(feed, &mut saved, &mut end).await,

@@ -40,7 +40,8 @@ impl BankClient {
     pub(super) async fn transfer_by_large_txn(&mut self) {
         let begin_event = self.shared.event();
         let Ok(txn) = self.txn_client().begin_large().await else { return };
-        let (start_ts, size) = (txn.start_ts(), self.client.rng.index(PART_SIZES.len()));
+        let start_ts = txn.start_ts();
+        let size = self.client.rng.index(PART_SIZES.len());
         let txn = txn.with_read_from(self.random_read_from());
         let mut txn = txn.with_flush_size(PART_SIZES[size]);
         let keys = self.random_accounts();

@@ -43,7 +43,8 @@ pub(super) fn leased_put(rng: &mut SimRng) -> PutRequest {
 fn range(rng: &mut SimRng) -> RangeRequest {
     let (key, range_end) = keys(rng);
     let mut range = RangeRequest { key, range_end, ..Default::default() };
-    (range.limit, range.keys_only) = (rng.number(0..4) as i64, sometimes(rng));
+    range.limit = rng.number(0..4) as i64;
+    range.keys_only = sometimes(rng);
     match rng.index(8) {
         0 => range.count_only = true,
         1 => range.min_mod_revision = rng.number(0..300) as i64,
@@ -103,7 +104,9 @@ fn txn(rng: &mut SimRng, revision: i64, free: usize) -> TxnRequest {
         if !sometimes(rng) {
             operations.push(Operation::RequestPut(put(rng, free)));
             if sometimes(rng) {
-                let (key, range_end, prev_kv) = (key(rng.index(4)), key(4), sometimes(rng));
+                let range_end = key(4);
+                let key = key(rng.index(4));
+                let prev_kv = sometimes(rng);
                 let delete = DeleteRangeRequest { key, range_end, prev_kv };
                 operations.push(Operation::RequestDeleteRange(delete));
             }

@@ -67,7 +67,8 @@ impl Watcher {
         let member = self.client.rng.next_u64();
         let mut requests =
             Vec::from_iter(self.watches.values().cloned().map(RequestUnion::CreateRequest));
-        let (mut fragments, mut created) = (Vec::new(), Vec::new());
+        let mut fragments = Vec::new();
+        let mut created = Vec::new();
         // A member that is cut off never fails a stream, so the client moves on by itself.
         for call in 0..self.client.rng.number(1..60) {
             requests.extend(self.next_request());
@@ -76,7 +77,8 @@ impl Watcher {
                     self.workload.history().streams[stream].watches.insert(it.watch_id, it.clone());
                 }
             }
-            let (is_new, requests) = (call == 0, std::mem::take(&mut requests));
+            let is_new = call == 0;
+            let requests = std::mem::take(&mut requests);
             let call =
                 self.client.kv.call_etcd(member, EtcdCall::Watch { stream, is_new, requests });
             let Ok(EtcdReply::Watch(responses)) = call.await else { return };
@@ -100,7 +102,8 @@ impl Watcher {
 
     fn next_request(&mut self) -> Option<RequestUnion> {
         let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        let (history, rng) = (self.workload.history(), &mut self.client.rng);
+        let history = self.workload.history();
+        let rng = &mut self.client.rng;
         if self.workload.is_stopped() {
             // A watch that starts in the future holds back all progress responses.
             let mut done = self.watches.extract_if(.., |_, it| {
@@ -131,7 +134,8 @@ impl Watcher {
 
     /// Advances the revisions at which the watches resume. `created` has those open on this stream.
     fn on_response(&mut self, response: &WatchResponse, created: &mut Vec<i64>) {
-        let (id, header) = (response.watch_id, response.header.unwrap_or_default());
+        let id = response.watch_id;
+        let header = response.header.unwrap_or_default();
         let mut history = self.workload.history();
         history.seen.add(&header);
         if self.is_audit {

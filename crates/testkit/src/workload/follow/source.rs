@@ -65,7 +65,9 @@ impl SourceModel {
                 for key in ["a", "b"].map(|it| Bytes::from(format!("{it}{}", rng.index(5)))) {
                     let new = KeyValue { key, create_revision: mod_revision, ..Default::default() };
                     let kv = self.keys.entry(new.key.clone()).or_insert(new);
-                    (kv.mod_revision, kv.version, kv.lease) = (mod_revision, kv.version + 1, lease);
+                    kv.mod_revision = mod_revision;
+                    kv.version += 1;
+                    kv.lease = lease;
                     kv.value = unique.clone().into();
                     events.push(Event { kv: Some(kv.clone()), ..Default::default() });
                 }

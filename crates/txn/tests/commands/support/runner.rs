@@ -97,7 +97,8 @@ impl Runner {
     /// batch_get KEY… ts=TS [commit_ts=true: prints commit timestamps], with the options of get
     fn batch_get(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
         let prints_commit_ts = args.flag("commit_ts")?;
-        let (version, rules) = (args.timestamp("ts")?, read_rules(&mut args)?);
+        let version = args.timestamp("ts")?;
+        let rules = read_rules(&mut args)?;
         let request = BatchGet { keys: args.rest_keys()?, version };
         Ok(pairs(batch_get(&*self.engine.snapshot(), &request, &rules)?, prints_commit_ts))
     }
@@ -127,7 +128,8 @@ impl Runner {
         let safe_point = args.timestamp("safe_point")?;
         let mut remaining = Some(range(&mut args)?);
         args.finish()?;
-        let (mut lines, mut has_future_garbage) = (String::new(), false);
+        let mut lines = String::new();
+        let mut has_future_garbage = false;
         while let Some(range) = remaining {
             let gc_batch = gc::gc_range(&*self.engine.snapshot(), &range, safe_point)?;
             self.engine.write(&gc_batch.batch)?;
@@ -634,7 +636,8 @@ fn read_rules(args: &mut Arguments<'_>) -> Result<ReadRules, ScriptError> {
 
 fn bounds(args: &mut Arguments<'_>) -> Result<(Key, Key), ScriptError> {
     let bound = |text: Option<&str>| text.map(script::parse_key).transpose();
-    let (from, to) = (bound(args.text("from"))?, bound(args.text("to"))?);
+    let from = bound(args.text("from"))?;
+    let to = bound(args.text("to"))?;
     Ok((from.unwrap_or_default(), to.unwrap_or_default()))
 }
 
@@ -673,7 +676,8 @@ fn pairs(reply: KeyResult<Vec<Pair>>, prints_commit_ts: bool) -> String {
                 .map(|pair| match pair {
                     Pair::Value { key, value, commit_ts } => {
                         let when = prints_commit_ts.then(|| format!(" {}", print::ts(*commit_ts)));
-                        let (key, value) = (print::key(key), print::value(value));
+                        let key = print::key(key);
+                        let value = print::value(value);
                         format!("{key} = {value}{}", when.unwrap_or_default())
                     }
                     Pair::Locked(info) => format!("KeyIsLocked {}", print::lock_info(info)),

@@ -53,7 +53,8 @@ impl KubernetesClient {
         let namespace = &self.namespace;
         let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
         let set = self.send(Method::GET, &path, String::new()).await?;
-        let (spec, status) = (&set["spec"], &set["status"]);
+        let spec = &set["spec"];
+        let status = &set["status"];
         // Until then the status has the revision of the earlier template.
         if status["observedGeneration"] != set["metadata"]["generation"] {
             return Err(CliError::refused(format!("Kubernetes has not seen the change of {name}")));

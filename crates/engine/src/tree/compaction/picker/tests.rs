@@ -19,8 +19,8 @@ fn tree(runs: &[(Height, u64, u64)]) -> VersionSet {
     for &(height, count, size) in runs {
         let key = |at: u64| stored_key(crate::Cf::Default, &((at << 32) / count).to_be_bytes());
         for at in 0..count {
-            let (span, size) =
-                (KeySpan { start: key(at).into(), end: key(at + 1).into() }, size * MIB);
+            let span = KeySpan { start: key(at).into(), end: key(at + 1).into() };
+            let size = size * MIB;
             let meta =
                 FileMeta { format: FileFormat::Legacy, size, checksum: 0, span: span.clone() };
             let file = Arc::new(TreeFile { meta, legacy: None, guard: FileGuard::new(&store) });
@@ -92,8 +92,8 @@ fn a_few_tombstones_justify_a_compaction_if_they_hide_many_bytes() {
 #[test]
 fn a_compaction_stays_small_in_a_tree_of_any_size() {
     for tables in [1_600, 32_000] {
-        let (mut versions, options) =
-            (tree(&[(1, tables / 5, 64), (0, tables, 64)]), Options::default());
+        let mut versions = tree(&[(1, tables / 5, 64), (0, tables, 64)]);
+        let options = Options::default();
         let mut times: Vec<Duration> = Vec::new();
         for _ in 0..100 {
             let began = now();

@@ -78,7 +78,8 @@ pub(crate) fn encode(version: &TreeVersion) -> Vec<u8> {
 }
 
 fn archive(sections: &[(&str, &[u8])]) -> Vec<u8> {
-    let (mut file, mut contents) = (Vec::new(), b"TOC!".to_vec());
+    let mut file = Vec::new();
+    let mut contents = b"TOC!".to_vec();
     contents.put_u32_le(sections.len() as u32);
     for (name, bytes) in sections {
         contents.put_u64_le(file.len() as u64);
@@ -108,7 +109,8 @@ pub(crate) fn list_tables(manifest: &StoredManifest) -> Result<Vec<ManifestTable
 }
 
 fn tables_of(section: &[u8]) -> Option<Vec<ManifestTable>> {
-    let (mut fields, mut runs) = (ByteReader(section), Vec::new());
+    let mut fields = ByteReader(section);
+    let mut runs = Vec::new();
     for level in (0..fields.u8()?).rev() {
         for _run in 0..fields.u8()? {
             let tables = (0..fields.u32()?)
@@ -117,7 +119,8 @@ fn tables_of(section: &[u8]) -> Option<Vec<ManifestTable>> {
         }
     }
     // The format allows several runs in any level.
-    let (mut tables, mut free) = (Vec::new(), 0);
+    let mut tables = Vec::new();
+    let mut free = 0;
     for (level, run) in runs.into_iter().rev() {
         let height = level.max(free);
         free = height + 1;

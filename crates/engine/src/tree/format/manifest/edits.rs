@@ -31,7 +31,8 @@ pub(crate) fn encode<'a>(
     added: impl Iterator<Item = (Height, &'a Arc<Sstable>)>,
     is_listed: &dyn Fn(u64) -> bool,
 ) -> Vec<u8> {
-    let (mut out, mut described) = (Vec::new(), BTreeSet::new());
+    let mut out = Vec::new();
+    let mut described = BTreeSet::new();
     for (height, table) in removed {
         put_varints(&mut out, [REMOVE, *height]);
         put_key(&mut out, &table.span.start);
@@ -87,7 +88,8 @@ pub(crate) struct ListedTable {
 
 /// Replays a manifest; `None` if it is malformed.
 pub(crate) fn replay(manifest: &[u8]) -> Option<ManifestContent> {
-    let (mut fields, mut content) = (ByteReader(manifest), ManifestContent::default());
+    let mut fields = ByteReader(manifest);
+    let mut content = ManifestContent::default();
     while !fields.0.is_empty() {
         match (fields.varint()?, fields.varint()?) {
             (FILE, id) => drop(content.files.insert(id, decode_file(&mut fields)?)),
@@ -99,7 +101,8 @@ pub(crate) fn replay(manifest: &[u8]) -> Option<ManifestContent> {
             _ => return None,
         }
     }
-    let (mut used, mut previous_end) = (BTreeSet::new(), None);
+    let mut used = BTreeSet::new();
+    let mut previous_end = None;
     for ((height, start), table) in &content.tables {
         used.extend(table.blobs.iter().map(|(id, _)| *id).chain([table.file]));
         if previous_end.replace((height, &table.span.end)) > Some((height, start)) {
@@ -111,7 +114,9 @@ pub(crate) fn replay(manifest: &[u8]) -> Option<ManifestContent> {
 }
 
 fn decode_file(fields: &mut ByteReader<'_>) -> Option<FileMeta> {
-    let (size, checksum, span) = (amount(fields)?, fields.u128()?, fields.span()?);
+    let size = amount(fields)?;
+    let checksum = fields.u128()?;
+    let span = fields.span()?;
     let format = match fields.u8()? {
         0 => FileFormat::Table(FrameHandle::decode(fields)?),
         1 => FileFormat::Blob,
@@ -122,10 +127,13 @@ fn decode_file(fields: &mut ByteReader<'_>) -> Option<FileMeta> {
 }
 
 fn decode_table(fields: &mut ByteReader<'_>) -> Option<ListedTable> {
-    let (span, file) = (fields.span()?, fields.varint()?);
+    let span = fields.span()?;
+    let file = fields.varint()?;
     family_of(&span.start)?;
-    let (bytes, separable_bytes) = (amount(fields)?, amount(fields)?);
-    let (entries, tombstones) = (amount(fields)?, amount(fields)?);
+    let bytes = amount(fields)?;
+    let separable_bytes = amount(fields)?;
+    let entries = amount(fields)?;
+    let tombstones = amount(fields)?;
     let blobs = (0..fields.size()?).map(|_| Some((fields.varint()?, amount(fields)?)));
     let blobs = blobs.collect::<Option<Vec<_>>>().filter(|blobs| blobs.is_sorted())?;
     let blob_bytes = blobs.iter().map(|(_, bytes)| bytes).sum();

@@ -82,7 +82,8 @@ impl TableWriter {
             Some(blob) => blob,
             None => self.blob.insert((FrameWriter::create(&self.store, self.job)?, key.to_vec())),
         };
-        let (file, handle) = (blob.id(), blob.append(value)?);
+        let file = blob.id();
+        let handle = blob.append(value)?;
         let header = &value[..header_len.min(value.len())];
         self.add_pointer(key, &BlobPointer { file, handle, value_len: value.len(), header })?;
         if handle.end() >= self.store.options.table_bytes {
@@ -177,7 +178,8 @@ impl TableWriter {
 
     fn finish_blob(&mut self) -> Result<()> {
         if let Some((blob, first_key)) = self.blob.take() {
-            let (id, size) = (blob.id(), blob.size());
+            let id = blob.id();
+            let size = blob.size();
             let span = KeySpan::inclusive(&first_key, self.data.last_key());
             self.blobs.insert(id, (blob.finish(FileFormat::Blob, span)?, size));
         }
