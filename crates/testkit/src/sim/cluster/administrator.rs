@@ -15,7 +15,7 @@ use kiva_scheduler::StoreState;
 use super::SimCluster;
 use super::client_ports::SimPorts;
 use super::machine::{Directory, Machine};
-use super::scheduler::{CutOff, MEMBERS, REPLICAS, SimScheduler, accepted};
+use super::scheduler::{CutOff, MEMBERS, REPLICAS};
 use crate::sim::{DiskFault, Fault, Host, SimRng, StopMode, SystemUnderTest};
 
 /// Interval at which the administrator looks at the cluster.
@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Time without other faults after which a repair has to have its effect.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(90);
+/// Length of a drain: longer than any incident, so that only a restart ends it.
+const DRAIN_TIME: Duration = Duration::from_secs(3_600);
 
 struct Administrator {
     ports: SimPorts,
@@ -38,7 +40,7 @@ pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
     this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
     loop {
         this.rng.shuffle(&mut this.hosts);
-        match this.rng.index(8) {
+        match this.rng.index(9) {
             0 => this.empty_directories().await,
             1 => this.older_directories().await,
             2 => this.swapped_directories().await,
@@ -46,6 +48,7 @@ pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
             4 => this.new_cluster().await,
             5 => this.lost_majority().await,
             6 => this.silent_member().await,
+            7 => this.drained_store().await,
             _ => this.hung_disk().await,
         }
         this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
@@ -90,7 +93,7 @@ impl Administrator {
         self.sleep(2_000..15_000).await;
         self.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
         // A copy is detected only if it is older than the last heartbeat.
-        let scheduler = self.ports.leader().await;
+        let scheduler = self.with(|it| it.scheduler.leader.clone()).await;
         let is_older = |copy: &mut Directory| {
             let opened = Log::open(
                 Arc::new(copy.copy().log_disk),
@@ -145,18 +148,15 @@ impl Administrator {
     async fn new_cluster(&mut self) {
         let hosts = self.one_or_most();
         self.begin("new clusters", &hosts);
-        let replace = |cluster: &mut SimCluster, scheduler| {
-            cluster.scheduler.elect();
-            std::mem::replace(&mut cluster.scheduler, scheduler)
-        };
-        let new = self.with(|it| SimScheduler::new(8, it.clock.clone(), &it.config)).await;
-        let mut old = self.with(move |it| replace(it, new)).await;
+        let old = self.with(|it| it.scheduler.replace(it.scheduler.host.found(8))).await;
         self.stop(&hosts).await;
         self.start(&hosts).await;
         self.sleep(0..10_000).await;
-        old.elect();
-        let new = self.with(move |it| replace(it, old)).await;
-        assert!(new.leader.stores().is_empty(), "a store has joined another cluster");
+        self.with(move |it| {
+            assert!(it.scheduler.leader.stores().is_empty(), "a store has joined another cluster");
+            it.scheduler.replace(old);
+        })
+        .await;
     }
 
     /// Two machines lose their disks, at a moment when the others have all committed entries.
@@ -228,6 +228,28 @@ impl Administrator {
         .await;
     }
 
+    /// A store is drained and restarted, as in a rolling upgrade.
+    async fn drained_store(&mut self) {
+        let host = self.hosts[0];
+        self.begin("drains", &[host]);
+        let store = self.with(move |it| it.machine(host).dir.id).await;
+        let drained = self.with(move |it| it.scheduler.leader.drain_store(store.get(), DRAIN_TIME));
+        drained.await.expect("the store of a healthy cluster is registered");
+        self.expect(REPAIR_TIME_MAX, move |it| match it.scheduler.leader.leader_count(store) {
+            0 => Ok(()),
+            leaders => Err(format!("drained store {store} leads {leaders} regions")),
+        })
+        .await;
+        self.start(&[host]).await;
+        self.expect(REPAIR_TIME_MAX, move |it| {
+            if it.scheduler.leader.is_draining(store) {
+                return Err(format!("store {store} is still drained after its restart"));
+            }
+            Ok(())
+        })
+        .await;
+    }
+
     async fn hung_disk(&mut self) {
         let host = self.hosts[0];
         self.begin("hung disks", &[host]);
@@ -285,7 +307,11 @@ impl Administrator {
     }
 
     async fn set_replicas(&self, replicas: usize) {
-        accepted(self.ports.leader().await.set_setting("replicas", &replicas.to_string()));
+        let value = replicas.to_string();
+        self.with(move |it| {
+            it.scheduler.accepted(it.scheduler.leader.set_setting("replicas", &value))
+        })
+        .await;
     }
 
     async fn stop(&self, hosts: &[Host]) {

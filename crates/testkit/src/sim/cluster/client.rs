@@ -5,19 +5,22 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, Key, Peer, Region, RegionError};
+use kiva_base::{Clock, Key, Region, RegionError, codec};
 use kiva_client::Client;
-use kiva_client::rpc::RegionInfo;
+use kiva_client::rpc::{RegionInfo, SchedulerPort};
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
-use kiva_kv::{CommandContext, Error, Executor};
+use kiva_kv::{ApiVersion, CommandContext, Error, KeyMode};
 
+use super::client_ports::SimPorts;
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
+use super::process::StoreServices;
 use super::scheduler_member::MemberScheduler;
-use super::{bulk, client_ports, large_txn};
+use super::{bulk, client_ports, keys, large_txn};
 use crate::check::Value;
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
@@ -35,49 +38,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Every so many requests, one goes to another peer than the leader, so that a partitioned peer
 /// that believes it leads is tested too.
 const NON_LEADER_INTERVAL: usize = 4;
-
-/// Regions and leaders as the scheduler reports them to clients.
-#[derive(Clone, Default)]
-pub(super) struct RegionDirectory {
-    shared: Arc<Mutex<ClientRegions>>,
-}
+/// TTL that outlasts a run, and all jumps of its clocks: a year.
+const ENDLESS_TTL_S: u64 = 365 * 24 * 3_600;
 
 /// Regions, none of which overlap.
 #[derive(Default)]
-struct ClientRegions(Vec<RegionEntry>);
-
-#[derive(Clone)]
-struct RegionEntry {
-    region: Region,
-    leader: Option<Peer>,
-}
-
-impl RegionDirectory {
-    pub(super) fn set(&self, region: Region, leader: Option<Peer>) {
-        let entry = RegionEntry { region, leader };
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).insert(entry);
-    }
-
-    /// Returns all regions with their leaders.
-    pub(super) fn all(&self) -> Vec<RegionInfo> {
-        let regions = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let info =
-            |entry: &RegionEntry| RegionInfo { region: entry.region.clone(), leader: entry.leader };
-        regions.0.iter().map(info).collect()
-    }
-
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).get(key)
-    }
-}
+struct ClientRegions(Vec<RegionInfo>);
 
 impl ClientRegions {
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
+    fn get(&self, key: &[u8]) -> Option<RegionInfo> {
         self.0.iter().find(|entry| entry.region.range.contains(key)).cloned()
     }
 
     /// Inserts a region in place of all that overlap it.
-    fn insert(&mut self, entry: RegionEntry) {
+    fn insert(&mut self, entry: RegionInfo) {
         let Region { id, range, .. } = &entry.region;
         self.0.retain(|other| other.region.id != *id && !other.region.range.overlaps(range));
         self.0.push(entry);
@@ -91,7 +65,7 @@ impl ClientRegions {
 /// Client of the simulated cluster.
 pub(super) struct SimClient {
     pub(super) host: Host,
-    pub(super) directory: RegionDirectory,
+    pub(super) ports: SimPorts,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
     pub(super) clock: LocalClock,
     pub(super) state: Mutex<State>,
@@ -108,17 +82,15 @@ pub(super) struct State {
 }
 
 impl SimClient {
-    /// Returns the cached region of a key.
-    pub(super) fn region(&self, key: &[u8]) -> Option<Region> {
-        self.region_entry(key).map(|entry| entry.region)
-    }
-
-    fn region_entry(&self, key: &[u8]) -> Option<RegionEntry> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.regions.get(key).is_none() {
-            state.regions.insert(self.directory.get(key)?);
+    /// Returns the region of a key from the cache, or else from the scheduler.
+    pub(super) async fn region(&self, key: &[u8]) -> Option<RegionInfo> {
+        let cached = self.state.lock().unwrap_or_else(PoisonError::into_inner).regions.get(key);
+        if cached.is_some() {
+            return cached;
         }
-        state.regions.get(key)
+        let found = self.ports.region_by_key(Bytes::copy_from_slice(key)).await.ok()??;
+        self.update_regions(|regions| regions.insert(found.clone()));
+        Some(found)
     }
 
     fn next_request_number(&self) -> usize {
@@ -129,6 +101,19 @@ impl SimClient {
 
     fn update_regions(&self, change: impl FnOnce(&mut ClientRegions)) {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).regions);
+    }
+
+    fn raw_key(&self, key: &Key) -> Key {
+        keys::wire(self.ports.api, KeyMode::Raw, key)
+    }
+
+    /// Sends an import or a range deletion whose keys have their keyspace.
+    async fn send_bulk(&self, request: BulkRequest) -> Result<(), OpError> {
+        let bounds = match &request {
+            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
+            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
+        };
+        self.request(RequestBody::Bulk(bounds.map(Key::encode), Box::new(request))).await.map(drop)
     }
 
     pub(super) async fn request(&self, body: RequestBody) -> Result<StoreReply, OpError> {
@@ -142,8 +127,9 @@ impl SimClient {
         let mut avoids_leader = number.is_multiple_of(NON_LEADER_INTERVAL);
         // Some reads go to followers.
         let replica_read = is_read && number.is_multiple_of(NON_LEADER_INTERVAL + 1);
+        let key = body.key(self.ports.api);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(RegionEntry { region, leader }) = self.region_entry(body.key()) else {
+            let Some(RegionInfo { region, leader }) = self.region(key.as_bytes()).await else {
                 self.clock.sleep(RETRY_PAUSE).await;
                 continue;
             };
@@ -159,6 +145,7 @@ impl SimClient {
                 epoch: Some(region.epoch),
                 peer: peer.id.get(),
                 store: peer.store.get(),
+                api: keys::request_version(self.ports.api),
                 replica_read,
                 ..CommandContext::default()
             };
@@ -167,14 +154,14 @@ impl SimClient {
             match with_timeout(&self.clock, REQUEST_TIMEOUT, answer).await {
                 Some(StoreReply::NotLeader(Some(hint))) if hint.id != peer.id => {
                     self.update_regions(|regions| {
-                        regions.insert(RegionEntry { region, leader: Some(hint) })
+                        regions.insert(RegionInfo { region, leader: Some(hint) })
                     });
                 }
                 Some(StoreReply::StaleEpoch(current)) if !current.is_empty() => self
                     .update_regions(|regions| {
                         regions.remove(&region);
                         for region in current {
-                            regions.insert(RegionEntry { region, leader: None });
+                            regions.insert(RegionInfo { region, leader: None });
                         }
                     }),
                 Some(
@@ -202,7 +189,7 @@ impl SimClient {
 impl KvClient for SimClient {
     fn get(&self, key: Key) -> BoxFuture<'_, Result<Option<Value>, OpError>> {
         Box::pin(async move {
-            match self.request(RequestBody::Get(key)).await? {
+            match self.request(RequestBody::Get(self.raw_key(&key))).await? {
                 StoreReply::Got(value) => Ok(value),
                 reply => panic!("unexpected reply to a get: {reply:?}"),
             }
@@ -210,11 +197,15 @@ impl KvClient for SimClient {
     }
 
     fn put(&self, key: Key, value: Value) -> BoxFuture<'_, Result<(), OpError>> {
-        Box::pin(async move { self.request(RequestBody::Put(key, value)).await.map(drop) })
+        Box::pin(async move {
+            self.request(RequestBody::Put(self.raw_key(&key), value)).await.map(drop)
+        })
     }
 
     fn delete(&self, key: Key) -> BoxFuture<'_, Result<(), OpError>> {
-        Box::pin(async move { self.request(RequestBody::Delete(key)).await.map(drop) })
+        Box::pin(
+            async move { self.request(RequestBody::Delete(self.raw_key(&key))).await.map(drop) },
+        )
     }
 
     fn compare_and_swap(
@@ -224,6 +215,7 @@ impl KvClient for SimClient {
         new: Value,
     ) -> BoxFuture<'_, Result<CasResult, OpError>> {
         Box::pin(async move {
+            let key = self.raw_key(&key);
             match self.request(RequestBody::Swap { key, expected, new }).await? {
                 StoreReply::Swapped(swap) => Ok(swap),
                 reply => panic!("unexpected reply to a compare-and-swap: {reply:?}"),
@@ -237,7 +229,9 @@ impl KvClient for SimClient {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(Key, Value)>, OpError>> {
         Box::pin(async move {
-            let (mut start, end) = (range.start, range.end);
+            let mut start = self.raw_key(&range.start);
+            let end = self.raw_key(&range.end);
+            let stored_end = self.ports.api.stored(KeyMode::Raw, &end);
             let mut found: Vec<_> = Vec::new();
             loop {
                 let limit = limit - found.len();
@@ -247,12 +241,17 @@ impl KvClient for SimClient {
                     panic!("unexpected reply to a scan: {reply:?}")
                 };
                 let is_full = pairs.len() >= limit;
-                found.extend(pairs);
+                for (key, value) in pairs {
+                    found.push((keys::user(self.ports.api, KeyMode::Raw, &key), value));
+                }
                 let next = region.range.end();
-                if is_full || next.is_empty() || next >= &end.0 {
+                if is_full || next.is_empty() || *next >= stored_end.0 {
                     return Ok(found);
                 }
-                start = Key(next.clone());
+                start = Key(match self.ports.api {
+                    ApiVersion::V1 | ApiVersion::V1Ttl => next.clone(),
+                    ApiVersion::V2 => codec::first_key_from(next).into(),
+                });
             }
         })
     }
@@ -269,12 +268,23 @@ impl KvClient for SimClient {
     }
 
     fn change_range(&self, request: BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
-        let bounds = match &request {
-            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
-            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
-        };
-        let body = RequestBody::Bulk(bounds.map(Key::encode), Box::new(request));
-        Box::pin(async move { self.request(body).await.map(drop) })
+        let wire = |key: &Key| keys::wire(self.ports.api, KeyMode::Txn, key);
+        Box::pin(self.send_bulk(match request {
+            BulkRequest::Import(ts, keys, value) => {
+                BulkRequest::Import(ts, keys.iter().map(wire).collect(), value)
+            }
+            BulkRequest::Delete(keys) => BulkRequest::Delete(wire(&keys.start)..wire(&keys.end)),
+        }))
+    }
+
+    fn delete_to_keyspace_end(
+        &self,
+        keyspace: u32,
+        start: Key,
+    ) -> BoxFuture<'_, Result<(), OpError>> {
+        let start = keys::in_keyspace(KeyMode::Txn, keyspace, &start);
+        let end = keys::in_keyspace(KeyMode::Txn, keyspace + 1, &Key::default());
+        Box::pin(self.send_bulk(BulkRequest::Delete(start..end)))
     }
 
     fn call_etcd(&self, member: u64, call: EtcdCall) -> BoxFuture<'_, EtcdResult<EtcdReply>> {
@@ -299,21 +309,24 @@ impl KvClient for SimClient {
 
 /// Executes a client's request on a store, or on the scheduler member that runs there.
 pub(super) async fn serve(
-    executor: &Executor,
+    services: &StoreServices,
     member: &MemberScheduler,
     request: StoreRequest,
 ) -> StoreReply {
+    let executor = &services.executor;
     if let Some(reply) = client_ports::execute_command(executor, &request).await {
         return reply;
     }
     let StoreRequest { target, body } = request;
     let cf = String::new();
+    // Under version 2 the tenants write values that expire.
+    let ttl_s = if executor.api() == ApiVersion::V1Ttl { ENDLESS_TTL_S } else { 0 };
     let result = match body {
         RequestBody::Get(key) => {
             executor.read(&target, RawGet { cf, key }).await.map(StoreReply::Got)
         }
         RequestBody::Put(key, value) => {
-            let pairs = vec![PutPair { key, value, ttl_s: 0 }];
+            let pairs = vec![PutPair { key, value, ttl_s }];
             executor
                 .write(&target, RawBatchPut { cf, for_cas: false, pairs })
                 .await
@@ -324,7 +337,7 @@ pub(super) async fn serve(
             .await
             .map(|()| StoreReply::Done),
         RequestBody::Swap { key, expected, new } => {
-            let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s: 0 };
+            let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s };
             let swap = executor.write(&target, command).await;
             swap.map(|swap| {
                 StoreReply::Swapped(CasResult { swapped: swap.succeeded, previous: swap.previous })
@@ -335,7 +348,7 @@ pub(super) async fn serve(
             let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
-        RequestBody::Bulk(_, request) => bulk::execute(*request, executor, &target).await,
+        RequestBody::Bulk(_, request) => bulk::execute(*request, services, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_)
         | RequestBody::Serializable(_)

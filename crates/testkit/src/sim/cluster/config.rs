@@ -10,6 +10,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 
 use super::REGION;
+use super::invariants::GcFilterFn;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
@@ -18,7 +19,9 @@ use crate::workload::follow::FollowWorkload;
 pub struct SimConfig {
     /// Number of stores; each has a peer of every initial region.
     pub stores: u64,
-    /// Keys at which the key space is split initially.
+    /// API version of the cluster.
+    pub api: ApiVersion,
+    /// Stored keys at which the key space is split initially.
     pub split_keys: Vec<Bytes>,
     /// Settings of all peers. Each start of a store draws its own seed.
     pub options: Options,
@@ -54,6 +57,8 @@ pub struct SimConfig {
     pub has_administrator: bool,
     /// The administrator causes the only faults, so the status has time to become right.
     pub is_calm: bool,
+    /// The operator of the members begins with both wrong directories. Needs a calm run.
+    pub starts_wrong_directories: bool,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
     /// Regions are split, at random and when they have grown.
@@ -88,8 +93,9 @@ pub struct SimConfig {
     pub spares_majority: bool,
     /// Stop modes of injected crashes.
     pub injected_crash_modes: Vec<StopMode>,
-    /// Step of the TSO's clock; timestamps within one step are consecutive.
-    pub tso_clock_step: Duration,
+    /// Step of the scheduler's clock. Timestamps within one step are consecutive, as under load, so
+    /// a calculated commit timestamp may equal the start timestamp of the next transaction.
+    pub scheduler_clock_step: Duration,
 }
 
 impl SimConfig {
@@ -100,7 +106,6 @@ impl SimConfig {
         options.report_ticks = 4;
         options.stale_peer_check_ticks = [15, 60][rng.stream("stale peers").index(2)];
         options.safe_ts_ticks = 3;
-        options.boundary = kiva_kv::split::boundary;
         options.hibernate_ticks = 1 + rng.number(0..60);
         options.consistency_check_ticks = 20 + rng.number(0..200);
         options.apply_ring_slots = [1, 2, 5, 40][rng.index(4)];
@@ -118,6 +123,7 @@ impl SimConfig {
         }
         Self {
             stores: if rng.happens(Probability::percent(30)) { 5 } else { 3 },
+            api: ApiVersion::V1,
             split_keys: Vec::new(),
             options,
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
@@ -136,6 +142,7 @@ impl SimConfig {
             heartbeat_interval: Duration::from_secs(1),
             has_administrator: false,
             is_calm: false,
+            starts_wrong_directories: false,
             splits: false,
             version_lifetime: None,
             snapshot_lifetime: Duration::ZERO,
@@ -151,7 +158,7 @@ impl SimConfig {
             injected_crashes: Probability::NEVER,
             spares_majority: false,
             injected_crash_modes: Vec::new(),
-            tso_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
+            scheduler_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
             task_stalls: Probability::percent([0, 0, 2][rng.index(3)]),
         }
     }
@@ -237,7 +244,13 @@ impl SimConfig {
     pub fn enable_gc(&mut self, rng: &SimRng) {
         let mut rng = rng.stream("collection");
         self.version_lifetime = Some(Duration::from_millis([100, 500, 3_000][rng.index(3)]));
-        self.options.expiry_filter = kiva_kv::digest_filter(ApiVersion::V1);
+    }
+
+    /// Returns the filter for data that some replicas may have dropped by themselves. Without such
+    /// data, replicas are compared in full.
+    pub(super) fn garbage_filter(&self) -> GcFilterFn {
+        let has_garbage = self.version_lifetime.is_some() || self.api == ApiVersion::V2;
+        if has_garbage { kiva_kv::digest_filter(self.api) } else { |_| None }
     }
 
     /// Enables splits, with a random limit on the keys of a region.

@@ -73,6 +73,8 @@ impl MemberCluster {
             };
             let mut group = SimCluster::switched_off(sim, config);
             group.machines.iter_mut().for_each(|machine| machine.is_held = true);
+            // No store reports to it, and no client asks it.
+            group.scheduler.agent.end();
             group
         };
         let scheduler = group(MEMBER_TICK, None);
@@ -91,7 +93,7 @@ impl MemberCluster {
             activity: Some("starts".into()),
         };
         let network = cluster.network(Host::Simulator);
-        let work = operator::run(network, sim.rng.stream("operator"), config.is_calm);
+        let work = operator::run(network, sim.rng.stream("operator"), config.clone());
         sim.executor.start(Host::Simulator, "operator", work);
         cluster
     }
