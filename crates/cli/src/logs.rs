@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use clap::{Args, ValueEnum};
 use kiva_console::exit::CliError;
 use kiva_console::output::wants_colour;
-use kiva_server::monitor::log_level::{self, LogFilter};
+use kiva_server_rpc::monitor::log_level::{self, LogFilter};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -16,6 +16,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 /// Flags for the log, which every command has.
 #[derive(Debug, Args)]
+// The help of `ctl` has no headings. Clap numbers the flags of each command from zero, and would
+// mix these with the command's own.
+#[command(next_display_order = 100)]
 pub(crate) struct LogArgs {
     /// Log filter: error, warn, info, debug, trace, or directives such as kiva_server=debug
     /// [env: RUST_LOG]

@@ -14,7 +14,7 @@ use kiva_base::Timestamp;
 use kiva_client::rpc::MetadataChange;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, printable, thousands};
+use kiva_console::output::{Output, counted, note, printable};
 use serde_json::{Value, json};
 
 use super::backup::flags::{
@@ -22,6 +22,7 @@ use super::backup::flags::{
 };
 use super::backup::inspect::describe;
 use super::backup::report::StageBar;
+use crate::exit;
 
 /// Flags of `kiva ctl restore`.
 #[derive(Debug, Args)]
@@ -90,7 +91,7 @@ pub(crate) async fn run(
     let report =
         if args.dry_run { job.plan_restore(&request).await } else { job.restore(&request).await };
     bar.finish();
-    show(&report?, args, out)?;
+    show(&report.map_err(exit::from_backup)?, args, out)?;
     Ok(ExitStatus::Done)
 }
 
@@ -136,12 +137,13 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
         }))?;
     } else if args.dry_run {
         let verb = if report.is_resumed { "continue to restore" } else { "restore" };
-        let (files, size) = (thousands(report.files), HumanBytes(report.size));
-        out.line(&format!("would {verb} {backup} as of {time}: {files} files, {size}"))?;
+        let files = counted(report.files, "file");
+        let size = HumanBytes(report.size);
+        out.line(&format!("would {verb} {backup} as of {time}: {files}, {size}"))?;
         report.targets.iter().try_for_each(|set| out.line(&format!("  {}", describe(set))))?;
     } else {
-        let keys = thousands(report.keys);
-        out.line(&format!("restored and verified {keys} keys as of {time}, from {backup}"))?;
+        let keys = counted(report.keys, "key");
+        out.line(&format!("restored and verified {keys} as of {time}, from {backup}"))?;
     }
     if !out.is_json() {
         show_changes(&report.changes, args, out)?;
@@ -173,8 +175,8 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
     }
     if let Some(records @ 1..) = report.metadata {
         note(&format!(
-            "with {} records of users, rules, settings and etcd's keys",
-            thousands(records)
+            "with {} of users, rules, settings and etcd's keys",
+            counted(records, "record")
         ));
     }
     if report.files == 0 || (!args.dry_run && report.keys == 0) {
@@ -219,8 +221,10 @@ async fn abandon(connection: &ConnectionArgs, out: &mut Output) -> Result<ExitSt
     let client = connect(connection).await?;
     match unfinished_restore(&client).await {
         Ok(None) => return Err(CliError::refused("the cluster has no unfinished restore")),
-        Ok(Some(_)) | Err(BackupError::Unfinished(_)) => RestoreState::abandon(&client).await?,
-        Err(error) => return Err(error.into()),
+        Ok(Some(_)) | Err(BackupError::Unfinished(_)) => {
+            RestoreState::abandon(&client).await.map_err(exit::from_backup)?
+        }
+        Err(error) => return Err(exit::from_backup(error)),
     }
     let done = || "abandoned the restore; the keys that it has written are incomplete".to_owned();
     out.answer(&json!({ "abandoned": true }), done)?;

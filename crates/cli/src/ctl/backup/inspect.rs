@@ -8,10 +8,11 @@ use kiva_backup::{BackupError, BackupKind, BackupLocation, BackupSummary, DataSe
 use kiva_base::Timestamp;
 use kiva_console::encoding::Encoding;
 use kiva_console::exit::CliError;
-use kiva_console::output::{Output, Table, note, thousands};
+use kiva_console::output::{Output, Table, counted, note, thousands};
 use serde_json::{Value, json};
 
 use super::report::StageBar;
+use crate::exit;
 
 /// Returns the JSON object of a backup.
 pub(super) fn object(backup: &BackupSummary) -> Value {
@@ -37,8 +38,8 @@ pub(crate) fn describe(set: &DataSet) -> String {
 }
 
 pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<(), CliError> {
-    location.check_exists()?;
-    let catalog = location.catalog().await?;
+    location.check_exists().map_err(exit::from_backup)?;
+    let catalog = location.catalog().await.map_err(exit::from_backup)?;
     let spans = catalog.log_spans();
     if out.is_json() {
         for backup in &catalog.backups {
@@ -91,11 +92,11 @@ pub(super) async fn show(
     name: Option<&str>,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let catalog = location.catalog().await?;
-    let backup = catalog.find(name)?;
+    let catalog = location.catalog().await.map_err(exit::from_backup)?;
+    let backup = catalog.find(name).map_err(exit::from_backup)?;
     let data = match location.manifest(&backup.name()).await {
         Err(BackupError::KeyRequired(_)) => None,
-        manifest => Some(manifest?.data),
+        manifest => Some(manifest.map_err(exit::from_backup)?.data),
     };
     if out.is_json() {
         let mut object = object(backup);
@@ -118,7 +119,7 @@ pub(super) async fn show(
         ("cluster", format!("{}, API version {}", backup.cluster_id, backup.api_version)),
         ("written by", format!("Kiva {}", backup.kiva_version.escape_debug())),
         ("encryption", key.unwrap_or_else(|| "none".to_owned())),
-        ("size", format!("{} records, {}", thousands(backup.records), HumanBytes(backup.size))),
+        ("size", format!("{}, {}", counted(backup.records, "record"), HumanBytes(backup.size))),
     ] {
         out.line(&format!("{label:10}  {value}"))?;
     }
@@ -149,7 +150,7 @@ pub(super) async fn verify(
     let bar = StageBar::new();
     let report = location.verify(name, concurrency, &bar).await;
     bar.finish();
-    let report = report?;
+    let report = report.map_err(exit::from_backup)?;
     let problems: Vec<_> = report.problems.iter().map(ToString::to_string).collect();
     let (time, files, records) = (format_time(report.timestamp), report.files, report.records);
     if out.is_json() {
@@ -161,8 +162,9 @@ pub(super) async fn verify(
             "problems": problems,
         }))?;
     } else if problems.is_empty() {
-        let (files, records) = (thousands(files), thousands(records));
-        out.line(&format!("intact: {files} files with {records} records restore {time}"))?;
+        let files = counted(files, "file");
+        let records = counted(records, "record");
+        out.line(&format!("intact: {files} with {records}, as of {time}"))?;
     } else {
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }

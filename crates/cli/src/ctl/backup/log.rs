@@ -9,13 +9,14 @@ use kiva_backup::time::format_time;
 use kiva_backup::{BackupError, LogBackup};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::CliError;
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, counted, note};
 use kiva_console::signals::Signals;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::flags::{ConcurrencyArg, LocationArgs, parse_rate, start_job};
 use super::report::StageBar;
+use crate::exit;
 
 /// Flags of `kiva ctl backup log`.
 #[derive(Debug, Args)]
@@ -53,7 +54,10 @@ pub(super) async fn run(
     let (location, bar) = (args.location.open()?, StageBar::hidden());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let mut log = job.start_log(args.hold, args.interval, args.raw_interval).await?;
+    let mut log = job
+        .start_log(args.hold, args.interval, args.raw_interval)
+        .await
+        .map_err(exit::from_backup)?;
     let mut signals = Signals::listen()?;
     let follow = async {
         // An error of the first segment ends the command, so that a wrong setup is noticed.
@@ -112,16 +116,16 @@ async fn advance(log: &mut LogBackup<'_>) -> Result<u64, BackupError> {
 fn stopped(error: BackupError) -> CliError {
     match error {
         BackupError::Collected(_) | BackupError::JournalGap(_) | BackupError::Refused(_) => {
-            CliError::from(error)
+            exit::from_backup(error)
                 .with_hint("create a full backup and start the log again: it continues there")
         }
-        error => error.into(),
+        error => exit::from_backup(error),
     }
 }
 
 fn report(log: &LogBackup<'_>, records: u64, out: &mut Output) -> Result<(), CliError> {
     let (checkpoint, time) = (log.checkpoint(), format_time(log.checkpoint()));
     let object = json!({ "timestamp": checkpoint.0, "time": time, "records": records });
-    out.answer(&object, || format!("logged up to {time}: {} changes", thousands(records)))?;
+    out.answer(&object, || format!("logged up to {time}: {}", counted(records, "change")))?;
     Ok(out.flush()?)
 }
