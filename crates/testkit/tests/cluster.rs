@@ -1,6 +1,7 @@
 //! The product's stores in the simulator, under all faults, with all workloads.
 //!
-//! `KIVA_SIM_SEEDS` sets the number of seeds; the default is fifty, and the full CI tier has more.
+//! `KIVA_SIM_SEEDS` sets the number of seeds; the default gives each workload a few.
+//! `cargo xtask ci` has fifty, and also runs the ignored tests, which search among many.
 
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +19,7 @@ const FAULT_TIME_WITH_MERGES: Duration = Duration::from_secs(20);
 
 fn seeds() -> u64 {
     let setting = std::env::var("KIVA_SIM_SEEDS").ok();
-    setting.and_then(|seeds| seeds.parse().ok()).unwrap_or(50)
+    setting.and_then(|seeds| seeds.parse().ok()).unwrap_or(WorkloadKind::ALL.len() as u64)
 }
 
 fn all_seeds_pass(kind: WorkloadKind) {
@@ -116,6 +117,7 @@ fn reads_are_never_stale_during_leader_changes() {
 }
 
 #[test]
+#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
 fn only_quorum_reads_survive_pauses_in_which_the_clock_stands_still() {
     for kind in [WorkloadKind::LeaderTransfers, WorkloadKind::Scheduler, WorkloadKind::Etcd] {
         let failure = |seed, quorum_reads| {
@@ -298,6 +300,7 @@ fn a_snapshot_in_use_holds_the_safe_point_up_to_its_lifetime() {
 }
 
 #[test]
+#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
 fn the_same_readers_lose_their_snapshots_without_the_hold() {
     let failure = (0..10).find_map(|seed| {
         let trace = EventTrace::with_limit(0);
@@ -325,6 +328,7 @@ fn serializable_transactions_have_no_write_skew_beside_snapshot_ones() {
 }
 
 #[test]
+#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
 fn the_same_transactions_have_write_skew_without_the_option() {
     let failure = (0..20).find_map(|seed| {
         let clients = Lists::serializable(IsolationLevel::Snapshot);
@@ -381,7 +385,7 @@ fn the_guarantees_hold_on_the_lsm_tree() {
         let run = simulate(seed, kind, FAULT_TIME, &trace, |config| config.use_tree(seed));
         (run.unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name())), trace.hash())
     };
-    let (runs, hashes): (Vec<_>, Vec<_>) = (0..(seeds() / 5).max(10)).map(pass).unzip();
+    let (runs, hashes): (Vec<_>, Vec<_>) = (0..(seeds() / 5).max(5)).map(pass).unzip();
     for name in ["flushes", "compactions", "table rewrites"] {
         assert!(fault_count(&runs, name) > runs.len() as u64, "too few {name}");
     }
@@ -400,7 +404,7 @@ fn lists_stay_complete_with_spooled_snapshots() {
         })
         .unwrap_or_else(|it| panic!("seed {seed}: {it}"))
     };
-    let runs = Vec::from_iter((0..(seeds() / 10).max(6)).map(pass));
+    let runs = Vec::from_iter((0..(seeds() / 8).max(3)).map(pass));
     let spooled = fault_count(&runs, "spooled chunks");
     assert!(spooled > runs.len() as u64, "{spooled} spooled chunks");
 }
@@ -424,7 +428,7 @@ fn a_seed_gives_the_same_run_in_another_process() {
 /// Checks linearizability, leases and watches of etcd's API.
 #[test]
 fn the_guarantees_of_etcd_hold() {
-    let runs = pass(0..seeds() / 5, WorkloadKind::Etcd);
+    let runs = pass(0..seeds().div_ceil(5), WorkloadKind::Etcd);
     for name in ["revisions", "unknown", "events", "compacted"] {
         assert!(sum_of_verdicts(&runs, name) > runs.len() as u64, "too few {name}");
     }
