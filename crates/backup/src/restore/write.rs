@@ -27,7 +27,8 @@ impl BackupJob<'_> {
         target: &RestoreTarget,
         client: &Client,
     ) -> Result<PairSum, BackupError> {
-        let [mut sum, mut ignored] = [PairSum::default(); 2];
+        let mut sum = PairSum::default();
+        let mut ignored = PairSum::default();
         let records = self.location.read_records(&file.folder, &file.entry).await?;
         let records = records
             .filter(|it| {

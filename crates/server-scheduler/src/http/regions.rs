@@ -218,9 +218,15 @@ fn sum_up(service: &SchedulerService, uri: &Uri) -> HttpResult {
             engines.insert(view.store.id, engine.to_owned());
         }
     }
-    let [mut leaders, mut leader_sizes, mut leader_keys] = [const { PerStore::new() }; 3];
-    let [mut peers, mut peer_sizes, mut peer_keys] = [const { PerStore::new() }; 3];
-    let [mut bytes_written, mut keys_written, mut keys_read] = [const { PerStore::new() }; 3];
+    let mut leaders = PerStore::new();
+    let mut leader_sizes = PerStore::new();
+    let mut leader_keys = PerStore::new();
+    let mut peers = PerStore::new();
+    let mut peer_sizes = PerStore::new();
+    let mut peer_keys = PerStore::new();
+    let mut bytes_written = PerStore::new();
+    let mut keys_written = PerStore::new();
+    let mut keys_read = PerStore::new();
     for report in &found {
         let size = mib(report);
         let keys = report.keys;
