@@ -72,7 +72,7 @@ impl ConnectionArgs {
 /// API version as a flag value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ApiVersionArg {
-    /// Raw keys without TTL, and transactions, in one key space
+    /// Raw keys without TTL, and transactions, in the same regions
     #[value(name = "1")]
     V1,
     /// Raw keys with TTL, no transactions
