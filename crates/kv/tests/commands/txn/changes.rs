@@ -58,6 +58,8 @@ pub(super) fn watched_store() -> Store {
 fn watch(store: Store) -> Store {
     let router = store.executor.router();
     let region = RegionId::new(2).expect("not zero");
+    // A leader that has served nothing hibernates within a few ticks, and then takes no timestamp.
+    store.put("raw", "awake");
     store.clock.advance(std::time::Duration::from_secs(1));
     // The safe timestamp needs what the hints need: a timestamp, and a scan of the locks.
     let is_ready = (0..200_000).any(|_| {
