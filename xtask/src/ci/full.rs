@@ -31,6 +31,14 @@ pub(super) const STEPS: [&str; 13] = [
 /// Commits from which a cluster can be upgraded, the oldest first.
 const RELEASES: [&str; 3] = ["797f41b", "c654ccd2", "fc6f21b1"];
 
+/// Builds with fewer features than the step `clippy` has.
+const FEATURE_SETS: [&str; 4] = [
+    "--workspace",
+    "-p kiva --no-default-features",
+    "-p kiva-testkit --features=placement",
+    "-p kiva-testkit --features=stepped",
+];
+
 /// Arguments of `cargo test` that search for seeded bugs outside the simulator.
 const SEEDED_BUGS: [&str; 3] =
     ["-p kiva-raft seeded_bugs", "-p kiva-raftstore detected", "-p kiva-txn --test exhaustive"];
@@ -48,7 +56,9 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
             &["doc", "--workspace", "--no-deps", "--locked"],
             &[("RUSTDOCFLAGS", "-D warnings")],
         ),
-        "features" => run_cargo("clippy --locked -p kiva --no-default-features -- -D warnings"),
+        "features" => {
+            all(FEATURE_SETS, |set| run_cargo(&format!("clippy --locked {set} -- -D warnings")))
+        }
         "packages" => passes(script(root, "packaging/check")?.arg(compat::binary(root)?)),
         "compat" => compat::run(root),
         "migration" => migration(root),
