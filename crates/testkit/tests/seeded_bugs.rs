@@ -1,7 +1,7 @@
 //! Tests the simulator itself: each run has a seeded bug, which the checks must find.
 //!
 //! ```sh
-//! cargo test --release -p kiva-testkit --features seeded-bugs --test seeded_bugs -- --nocapture
+//! cargo test --profile sim -p kiva-testkit --features seeded-bugs --test seeded_bugs
 //! ```
 
 #![expect(clippy::print_stdout, reason = "reports the seed that finds each bug")]
