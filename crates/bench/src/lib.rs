@@ -258,8 +258,8 @@ pub(crate) struct BenchPlan {
 pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
     let mut out = Output::new(args.json);
     let plan = BenchPlan::new(args)?;
-    warn_if_unoptimised("bench");
     prepare::run(&plan)?;
+    warn_if_unoptimised("bench");
     let measured = load_generator::run(&plan, &mut out)?;
     let verified = verify::run(&plan, &measured)?;
     report::summary(&plan, &measured, &verified, &mut out)?;
