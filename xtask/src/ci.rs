@@ -2,8 +2,8 @@
 //!
 //! The machine that guards the main branch runs this command, so a pass here is a pass there. Cheap
 //! steps come first, so that a misplaced comma is reported before ten minutes of tests. The step
-//! `test` is the README's `cargo test`; `processes` runs the binary that the same build made, and
-//! `seeds` an optimised simulator.
+//! `test` is the README's `cargo test`, with more seeds; `processes` runs the binary of the same
+//! build.
 //!
 //! `--full` adds the [slow steps](full).
 
@@ -18,20 +18,18 @@ use anyhow::{Context, Result};
 use crate::{licenses, tidy};
 
 /// The steps by name, in the order they run.
-const STEPS: [&str; 7] = ["fmt", "tidy", "licenses", "clippy", "test", "processes", "seeds"];
+const STEPS: [&str; 6] = ["fmt", "tidy", "licenses", "clippy", "test", "processes"];
 
 /// Lints every target. `--all-targets` alone leaves out the tests that `cargo test` does.
 const CLIPPY: &str = "clippy --locked --all-features --all-targets --test=* -- -D warnings";
 
 /// Runs the tests that start processes.
-const PROCESS_TESTS: &str = "test --locked --test=cli --test=examples --test=failover --test=kill";
+const PROCESS_TESTS: &str =
+    "test --locked --no-fail-fast --test=cli --test=examples --test=failover --test=kill";
 
-/// Runs the simulator's tests, optimised. With the seeded bugs, which are off until a test enables
-/// one, so that the search for them reuses this build.
-const SIMULATOR_TESTS: &str = "test --locked --profile=sim -p kiva-testkit --features=seeded-bugs";
-
-/// Seeds of the main workload; the others get a share.
-const SEEDS: &str = "50";
+/// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
+/// ten times as many in the same time, but takes longer than that to build.
+const SEEDS: &str = "25";
 
 /// Environment variable with the time limit of a test program, in seconds.
 pub(crate) const TEST_TIMEOUT: &str = "KIVA_TEST_TIMEOUT_S";
@@ -102,18 +100,9 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
         "tidy" => tidy::run(root),
         "licenses" => licenses::run(root),
         "clippy" => cargo(root, &Vec::from_iter(CLIPPY.split(' ')), &[]),
-        "test" => cargo_test(root, "test --locked", &[]),
-        "processes" => {
-            // One more than cores, because these tests mostly wait.
-            let threads = (std::thread::available_parallelism()?.get() + 1).to_string();
-            let threads = std::env::var(TEST_THREADS).unwrap_or(threads);
-            Ok(cargo(root, &["build", "--locked", "--examples"], &[])?
-                && slow_cargo_test(root, PROCESS_TESTS, &[(TEST_THREADS, &threads)])?)
-        }
-        "seeds" => {
-            let line = format!("{SIMULATOR_TESTS} --test=cluster -- --include-ignored");
-            slow_cargo_test(root, &line, &[("KIVA_SIM_SEEDS", SEEDS)])
-        }
+        "test" => cargo_test(root, "test --locked", &[("KIVA_SIM_SEEDS", SEEDS)]),
+        "processes" => Ok(cargo(root, &["build", "--locked", "--examples"], &[])?
+            && cargo_test(root, PROCESS_TESTS, &[])?),
         slow => full::run_step(root, slow),
     }
 }
@@ -122,13 +111,11 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
 fn cargo_test(root: &Path, line: &str, environment: &[(&str, &str)]) -> Result<bool> {
     // The same commit gets the same verdict. Without a seed, random inputs are new each time.
     let seed = std::env::var(PROPERTY_SEED).unwrap_or_else(|_| "1".into());
-    let environment = [environment, &[(PROPERTY_SEED, &seed)]].concat();
-    cargo(root, &Vec::from_iter(line.split(' ')), &environment)
-}
-
-/// Runs tests that may need more time than `.cargo/time-limit` grants by default.
-fn slow_cargo_test(root: &Path, line: &str, environment: &[(&str, &str)]) -> Result<bool> {
-    cargo_test(root, line, &[environment, &[SLOW_TEST_TIMEOUT]].concat())
+    // One more than cores, because tests with sockets and processes mostly wait.
+    let threads = (std::thread::available_parallelism()?.get() + 1).to_string();
+    let threads = std::env::var(TEST_THREADS).unwrap_or(threads);
+    let common = [(PROPERTY_SEED, &*seed), (TEST_THREADS, &threads), SLOW_TEST_TIMEOUT];
+    cargo(root, &Vec::from_iter(line.split(' ')), &[environment, &common].concat())
 }
 
 /// Runs cargo in the workspace, its output going straight to the terminal.
@@ -188,7 +175,7 @@ mod tests {
     fn only_and_skip_choose_among_the_steps() {
         assert_eq!(parse(&["--only", "test,fmt"]).unwrap().steps(), ["fmt", "test"]);
         let plan = parse(&["--skip", "clippy,doc", "--keep-going"]).unwrap();
-        assert_eq!(plan.steps(), ["fmt", "tidy", "licenses", "test", "processes", "seeds"]);
+        assert_eq!(plan.steps(), ["fmt", "tidy", "licenses", "test", "processes"]);
         assert!(plan.keep_going);
     }
 

@@ -29,7 +29,7 @@ use self::measure::{backup, endure, figures, flood, scale, sustained};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run everything that a change has to pass: lints, tests, process tests and more seeds
+    /// Run everything that a change has to pass: lints, tests with more seeds, and process tests
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
     Tidy,

@@ -1,7 +1,8 @@
 //! The product's stores in the simulator, under all faults, with all workloads.
 //!
 //! `KIVA_SIM_SEEDS` sets the number of seeds; the default gives each workload a few.
-//! `cargo xtask ci` has fifty, and also runs the ignored tests, which search among many.
+//! `cargo xtask ci` has more. Its full tier has enough for all counts of rare events, and also runs
+//! the ignored tests.
 
 use std::process::Command;
 use std::time::Duration;
@@ -117,7 +118,7 @@ fn reads_are_never_stale_during_leader_changes() {
 }
 
 #[test]
-#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
+#[ignore = "searches for a failing seed; the full tier runs it"]
 fn only_quorum_reads_survive_pauses_in_which_the_clock_stands_still() {
     for kind in [WorkloadKind::LeaderTransfers, WorkloadKind::Scheduler, WorkloadKind::Etcd] {
         let failure = |seed, quorum_reads| {
@@ -300,7 +301,7 @@ fn a_snapshot_in_use_holds_the_safe_point_up_to_its_lifetime() {
 }
 
 #[test]
-#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
+#[ignore = "searches for a failing seed; the full tier runs it"]
 fn the_same_readers_lose_their_snapshots_without_the_hold() {
     let failure = (0..10).find_map(|seed| {
         let trace = EventTrace::with_limit(0);
@@ -328,7 +329,7 @@ fn serializable_transactions_have_no_write_skew_beside_snapshot_ones() {
 }
 
 #[test]
-#[ignore = "searches for a failing seed; `cargo xtask ci` runs it"]
+#[ignore = "searches for a failing seed; the full tier runs it"]
 fn the_same_transactions_have_write_skew_without_the_option() {
     let failure = (0..20).find_map(|seed| {
         let clients = Lists::serializable(IsolationLevel::Snapshot);

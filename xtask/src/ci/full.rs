@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::{SIMULATOR_TESTS, SLOW_TEST_TIMEOUT, cargo, slow_cargo_test};
+use super::{SLOW_TEST_TIMEOUT, cargo, cargo_test};
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
@@ -39,9 +39,16 @@ const FEATURE_SETS: [&str; 4] = [
     "-p kiva-testkit --features=stepped",
 ];
 
+/// Runs the simulator's tests, optimised. With the seeded bugs, which are off until a test enables
+/// one, so that the search for them reuses this build.
+const SIMULATOR_TESTS: &str = "test --locked --profile=sim -p kiva-testkit --features=seeded-bugs";
+
 /// Arguments of `cargo test` that search for seeded bugs outside the simulator.
-const SEEDED_BUGS: [&str; 3] =
-    ["-p kiva-raft seeded_bugs", "-p kiva-raftstore detected", "-p kiva-txn --test exhaustive"];
+const SEEDED_BUGS: [&str; 3] = [
+    "-p kiva-raft seeded_bugs",
+    "-p kiva-raftstore detected",
+    "-p kiva-txn --profile=sim --test exhaustive",
+];
 
 /// Runs a step; false when it failed.
 pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
@@ -70,14 +77,13 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "simulations" => {
             let line =
                 format!("{SIMULATOR_TESTS} --test=cluster --test=stress -- --include-ignored");
-            slow_cargo_test(root, &line, &[("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3")])
+            cargo_test(root, &line, &[("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3")])
         }
         "seeded-bugs" => {
-            let search =
-                |tests| format!("test --locked --profile=sim --features=seeded-bugs {tests}");
+            let search = |tests| format!("test --locked --features=seeded-bugs {tests}");
             let mut lines = Vec::from(SEEDED_BUGS.map(search));
             lines.push(format!("{SIMULATOR_TESTS} --test=seeded_bugs"));
-            all(lines, |line| slow_cargo_test(root, &line, &[]))
+            all(lines, |line| cargo_test(root, &line, &[]))
         }
         other => bail!("no step is called `{other}`"),
     }
