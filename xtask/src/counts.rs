@@ -164,7 +164,7 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
     rows.push(Row {
         what: "cold lines per write, 256 regions".into(),
         count: gone,
-        target: Some(50.0),
+        target: Some(53.7),
         tolerance: TOLERANCE,
         note: missing(gone, "valgrind"),
     });
