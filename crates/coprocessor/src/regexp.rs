@@ -100,7 +100,7 @@ mod tests {
             ("a{1001}", "invalid repeat count: `{1001}`"),
             ("[z-a]", "invalid character class range: `z-a`"),
             (r"\p{Dash}", r"invalid character class range: `\p{Dash}`"),
-            (r"\p{sc=Greek}", r"invalid character class range: `\p{sc=Greek}`"),
+            (r"\p{gc=L}", r"invalid character class range: `\p{gc=L}`"),
             (r"(a)\1", r"invalid escape sequence: `\1`"),
             (r"(a{999}){999}", r"expression too large: `(a{999}){999}`"),
         ] {
