@@ -13,6 +13,7 @@
 //! | the applied index is stored atomically with its data | after entries are applied |
 //! | equal applied indexes, equal data | after entries are applied, at the end |
 //! | no store accepts a timestamp that is far ahead of all clocks | after every tick |
+//! | a store's GC watermark covers that of its snapshots | after an installation |
 //! | at most one leaseholder per key | after every iteration |
 //! | stale reads are equal on all replicas and final | when the safe ts advances, at the end |
 //! | regions cover all keys in every version, without gap or overlap | when a region changes |

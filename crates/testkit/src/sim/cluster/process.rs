@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Clock, DiskHealth, Moment, StoreId};
+use kiva_base::{Clock, DiskHealth, Moment, StoreId, Timestamp};
 use kiva_control::report_queue::ReportQueue;
 use kiva_kv::Executor;
 use kiva_kv::import::Importer;
@@ -434,7 +434,16 @@ impl StoreProcess {
         if let BackgroundTask::Ingest { region, entry, .. } = &task {
             check.on_commit(self.router.store(), *region, &entry.clone().into());
         }
+        let collected_below = match &task {
+            BackgroundTask::InstallSnapshot { file, .. } => file.meta().gc_watermark,
+            _ => Timestamp(0),
+        };
         let done = task.run(&*self.engine).map_err(|error| error.to_string())?;
+        // A read would show this only in the moment before the store hears of the safe point.
+        if self.router.gc_watermark().get() < collected_below {
+            let store = self.router.store();
+            check.fail(format!("store {store} serves reads below the GC watermark of a snapshot"));
+        }
         if let ApplyResult::PeerDestroyed { .. } = done {
             check.on_cleared(self.router.store(), &*self.engine);
         }
