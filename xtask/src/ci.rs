@@ -100,7 +100,7 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
         "tidy" => tidy::run(root),
         "licenses" => licenses::run(root),
         "clippy" => cargo(root, &Vec::from_iter(CLIPPY.split(' ')), &[]),
-        "test" => cargo_test(root, "test --locked", &[("KIVA_SIM_SEEDS", SEEDS)]),
+        "test" => cargo_test(root, "test --locked --no-fail-fast", &[("KIVA_SIM_SEEDS", SEEDS)]),
         "processes" => Ok(cargo(root, &["build", "--locked", "--examples"], &[])?
             && cargo_test(root, PROCESS_TESTS, &[])?),
         slow => full::run_step(root, slow),
