@@ -1,4 +1,4 @@
-//! Slow steps of `cargo xtask ci --full`, which take up to two hours and need more than Rust.
+//! Slow steps of `cargo xtask ci --full`, most of which need more than Rust.
 //!
 //! Those with servers under load use the binary in `KIVA_BIN`, or else a release build.
 
