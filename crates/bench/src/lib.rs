@@ -36,7 +36,7 @@ use clap::{Args, ValueEnum};
 use kiva_client::{CommitModes, IsolationLevel, Wire};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, warn_if_unoptimised};
+use kiva_console::output::Output;
 
 use self::value::KeyFamily;
 
@@ -259,7 +259,6 @@ pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
     let mut out = Output::new(args.json);
     let plan = BenchPlan::new(args)?;
     prepare::run(&plan)?;
-    warn_if_unoptimised("bench");
     let measured = load_generator::run(&plan, &mut out)?;
     let verified = verify::run(&plan, &measured)?;
     report::summary(&plan, &measured, &verified, &mut out)?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use kiva_base::IgnorePoison;
 use kiva_console::exit::CliError;
-use kiva_console::output::Output;
+use kiva_console::output::{Output, warn_if_unoptimised};
 use kiva_console::signals::Signals;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -244,6 +244,8 @@ async fn measure(
             None => break,
         }
     }
+    // Not earlier, or it would come before the error of a cluster that does not answer.
+    warn_if_unoptimised("bench");
     report::head(plan, out)?;
     control.go.send_replace(true);
     let mut measured = Measurement::new();
