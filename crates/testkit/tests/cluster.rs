@@ -208,13 +208,8 @@ fn the_total_of_a_bank_is_constant_during_merges() {
 /// A few entries exceed the budget of a follower, which then drops appends.
 #[test]
 fn the_total_of_a_bank_is_constant_while_followers_are_over_their_budget() {
-    let run = |seed| {
-        let trace = EventTrace::default();
-        let adjust = |config: &mut SimConfig| config.options.entry_memory_max = 50;
-        simulate(seed, WorkloadKind::LargeBank, FAULT_TIME, &trace, adjust)
-            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
-    };
-    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    let adjust = |config: &mut SimConfig| config.options.entry_memory_max = 50;
+    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::LargeBank, FAULT_TIME, adjust);
     if runs.len() >= 5 {
         let dropped = fault_count(&runs, "dropped appends");
         assert!(dropped >= runs.len() as u64, "{dropped} dropped appends");
@@ -224,13 +219,8 @@ fn the_total_of_a_bank_is_constant_while_followers_are_over_their_budget() {
 /// One or two writes take all the memory of a store, so most of them wait.
 #[test]
 fn transactions_commit_while_commands_wait_for_memory() {
-    let run = |seed| {
-        let trace = EventTrace::default();
-        let adjust = |config: &mut SimConfig| config.command_memory_max = 30;
-        simulate(seed, WorkloadKind::Bank, FAULT_TIME, &trace, adjust)
-            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
-    };
-    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    let adjust = |config: &mut SimConfig| config.command_memory_max = 30;
+    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::Bank, FAULT_TIME, adjust);
     let committed = sum_of_verdicts(&runs, "committed");
     assert!(runs.len() < 5 || committed > 10 * runs.len() as u64, "{committed} committed");
 }
