@@ -160,6 +160,7 @@ impl EtcdMember {
         start: MvccView,
     ) -> EtcdResult<Infallible> {
         // The last revision comes again, to show that the source continues the same history.
+        // It may come without its deletions, which some versions of etcd drop when they compact it.
         let last = start.state.revision;
         let mut start = Some(start);
         // Responses that have piled up share a write. The window of HTTP/2 bounds their size.

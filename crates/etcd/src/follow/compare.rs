@@ -81,19 +81,26 @@ pub(super) fn events_of(responses: Option<Vec<EtcdResult<Vec<Event>>>>) -> EtcdR
 impl MvccView {
     /// Checks that this history has the events, and no other change from `after` to their end.
     pub(crate) fn compare_events(&self, events: &[Event], after: i64) -> EtcdResult<()> {
-        let expected = rules::versions_of(events);
+        let mut expected = rules::versions_of(events);
         for ((revision, key), version) in &expected {
             if self.get(key, self.readable(*revision)?)?.as_ref() != *version {
                 return Err(rules::keys_differ(*revision));
             }
         }
+        let first = events.first().map_or(i64::MAX, revision_of).min(after + 1);
         let last = events.last().map_or(after, revision_of);
-        self.changes(after + 1, |LoggedChange { revision, key, .. }| {
-            if revision <= last && !expected.contains_key(&(revision, key)) {
+        self.changes(first, |LoggedChange { revision, key, .. }| {
+            let is_expected = expected.remove(&(revision, key)).is_some();
+            if (after + 1..=last).contains(&revision) && !is_expected {
                 return Err(rules::keys_differ(revision));
             }
             Ok(revision <= last)
-        })
+        })?;
+        // The absence of a key does not show that it was deleted: it may never have been here.
+        match expected.into_keys().find(|(revision, _)| *revision > self.state.compacted) {
+            Some((revision, _)) => Err(rules::keys_differ(revision)),
+            None => Ok(()),
+        }
     }
 }
 

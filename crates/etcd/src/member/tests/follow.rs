@@ -70,6 +70,13 @@ impl FakeData {
         self.events.push(Event { kv: Some(kv.clone()), ..Default::default() });
     }
 
+    fn delete(&mut self, key: &'static str) {
+        self.keys.remove(key.as_bytes());
+        let mod_revision = self.revision() + 1;
+        let kv = Some(KeyValue { key: key.into(), mod_revision, ..Default::default() });
+        self.events.push(Event { r#type: EventType::Delete.into(), kv, prev_kv: None });
+    }
+
     /// Writes a key that no watch hears of.
     fn put_unseen(&mut self) {
         self.withheld_from = Some(self.events.len());
@@ -361,6 +368,27 @@ fn the_last_revision_is_compared_however_the_watch_divides_its_responses() {
         migration.wait(TICK);
         assert!(migration.view().follow_failure().unwrap().text.contains("restore"));
     }
+}
+
+/// Both histories end with the same keys, at the same revision.
+#[test]
+fn a_restore_is_noticed_when_the_last_revision_deletes_another_key() {
+    let mut migration = TestMigration::start();
+    migration.etcd.data().put("before", "");
+    migration.etcd.data().delete("before");
+    migration.wait(SETTLE);
+    migration.etcd.data().restarts += 1;
+    migration.wait(SETTLE);
+    assert_eq!(migration.view().follow_failure(), None, "a restart is no restore");
+
+    let mut etcd = migration.etcd.data();
+    etcd.events.truncate(KEYS.len());
+    etcd.put("after", "");
+    etcd.delete("after");
+    etcd.restarts += 1;
+    drop(etcd);
+    migration.wait(SETTLE);
+    assert!(migration.view().follow_failure().unwrap().text.contains("restored"));
 }
 
 #[test]
