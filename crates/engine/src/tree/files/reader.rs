@@ -174,3 +174,34 @@ fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
     open.read_exact_at(&mut buffer, offset).map_err(failed)?;
     Ok(buffer.into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::WriteJob;
+    use crate::tree::Options;
+    use crate::tree::files::{FileFormat, FrameWriter, TABLES_DIR};
+    use crate::tree::span::KeySpan;
+
+    #[test]
+    fn a_read_that_has_failed_can_be_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join(TABLES_DIR)).unwrap();
+        let lock = tempfile::tempfile().unwrap();
+        let store = FileStore::new(directory.path().into(), Options::default(), lock, false);
+        let mut writer = FrameWriter::create(&store, WriteJob::Flush).unwrap();
+        let first = writer.append(b"first").unwrap();
+        let other = writer.append(b"other").unwrap();
+        let span = KeySpan { start: Bytes::new(), end: Bytes::new() };
+        let file = writer.finish(FileFormat::Legacy, span).unwrap();
+        let mut reader = BlockReader { misses: READAHEAD_TRIGGER, ..BlockReader::uncached() };
+        assert_eq!(reader.bytes(&file, first).unwrap(), "first");
+
+        let path = file.guard.path();
+        let content = std::fs::read(&path).unwrap();
+        std::fs::write(&path, []).unwrap();
+        assert!(reader.bytes(&file, other).is_err());
+        std::fs::write(&path, content).unwrap();
+        assert_eq!(reader.bytes(&file, other).unwrap(), "other");
+    }
+}
