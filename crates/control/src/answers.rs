@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_api::store::RangeChange;
-use kiva_base::{ClusterVersion, PeerId, Region, RegionId, StoreId, Timestamp};
+use kiva_base::{ClusterVersion, IgnorePoison, PeerId, Region, RegionId, StoreId, Timestamp};
 use kiva_raftstore::split::NewRegionIds;
 use kiva_scheduler::log_loss::{LogReport, StoreLog};
 use kiva_scheduler::node_report::NodeReport;
@@ -111,7 +111,7 @@ impl LeaderAnswers {
     }
 
     fn sinks(&self) -> MutexGuard<'_, BTreeMap<StoreId, InstructionSink>> {
-        self.sinks.lock().expect("no panic occurs while the lock is held")
+        self.sinks.lock().ignore_poison()
     }
 }
 
