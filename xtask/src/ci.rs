@@ -7,10 +7,14 @@
 //!
 //! `--full` adds the [slow steps](full).
 
+mod background;
 mod full;
+mod runtime;
 
+use std::fmt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -72,26 +76,90 @@ impl Plan {
     }
 }
 
+/// Result of a step.
+struct StepReport {
+    step: &'static str,
+    passed: bool,
+    elapsed: Duration,
+}
+
+impl StepReport {
+    /// Runs a step. One that cannot go on has failed, and `--keep-going` continues after it too.
+    fn of(step: &'static str, run: impl FnOnce() -> Result<bool>) -> Self {
+        let (result, elapsed) = timed(run);
+        let passed = result.unwrap_or_else(|error| {
+            println!("error: {error:#}");
+            false
+        });
+        Self { step, passed, elapsed }
+    }
+}
+
+impl fmt::Display for StepReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = if self.passed { "ok" } else { "FAILED" };
+        write!(f, "{:<13}{word:<8}{:>7.1} s", self.step, self.elapsed.as_secs_f64())
+    }
+}
+
+/// Steps of a plan, by when they run.
+struct Schedule {
+    first: Vec<&'static str>,
+    /// Slow steps, after the first ones.
+    foreground: Vec<&'static str>,
+    /// Slow steps that run [beside those](background).
+    background: Vec<&'static str>,
+}
+
+impl Schedule {
+    fn of(steps: Vec<&'static str>) -> Self {
+        let (first, slow): (_, Vec<_>) = steps.into_iter().partition(|it| STEPS.contains(it));
+        let (background, foreground): (_, Vec<_>) =
+            slow.into_iter().partition(|it| full::COMPUTING_STEPS.contains(it));
+        if foreground.is_empty() {
+            return Self { first, foreground: background, background: Vec::new() };
+        }
+        Self { first, foreground, background }
+    }
+}
+
 /// Runs the steps of `plan`; false when one failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let mut report = Vec::new();
-    for step in plan.steps() {
-        println!("== {step}");
-        let (passed, elapsed) = timed(|| run_step(root, step));
-        let passed = passed?;
-        let word = if passed { "ok" } else { "FAILED" };
-        let line = format!("{step:<13}{word:<8}{:>7.1} s", elapsed.as_secs_f64());
-        println!("== {line}\n");
-        report.push((passed, line));
-        if !passed && !plan.keep_going {
-            break;
+    let has_failed = AtomicBool::new(false);
+    let in_turn = |steps: &[&'static str], run: fn(&Path, &str) -> Result<bool>| {
+        let mut reports = Vec::new();
+        for step in steps {
+            if has_failed.load(Ordering::Relaxed) && !plan.keep_going {
+                break;
+            }
+            let report = StepReport::of(step, || run(root, step));
+            println!("== {report}\n");
+            has_failed.fetch_or(!report.passed, Ordering::Relaxed);
+            reports.push(report);
         }
-    }
+        reports
+    };
+    let schedule = Schedule::of(plan.steps());
+    let (reports, elapsed) = timed(|| {
+        let mut reports = in_turn(&schedule.first, run_in_foreground);
+        let slow = runtime::join(
+            || in_turn(&schedule.foreground, run_in_foreground),
+            || in_turn(&schedule.background, background::run_step),
+        );
+        reports.extend(slow.into_iter().flatten());
+        reports
+    });
+    let passed = !has_failed.into_inner();
     println!("== summary");
-    for (_, line) in &report {
-        println!("   {line}");
+    for report in reports.into_iter().chain([StepReport { step: "all", passed, elapsed }]) {
+        println!("   {report}");
     }
-    Ok(report.iter().all(|(passed, _)| *passed))
+    Ok(passed)
+}
+
+fn run_in_foreground(root: &Path, step: &str) -> Result<bool> {
+    println!("== {step}");
+    run_step(root, step)
 }
 
 fn run_step(root: &Path, step: &str) -> Result<bool> {
@@ -183,6 +251,15 @@ mod tests {
     fn slow_steps_run_on_request() {
         assert_eq!(parse(&["--full"]).unwrap().steps(), [&STEPS[..], &full::STEPS].concat());
         assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps(), ["fmt", "drills"]);
+    }
+
+    #[test]
+    fn steps_that_compute_run_in_the_background_of_those_with_servers() {
+        let schedule = |only| Schedule::of(parse(&["--only", only]).unwrap().steps());
+        let Schedule { first, foreground, background } = schedule("doc,drills,fmt");
+        assert_eq!([first, foreground, background], [["fmt"], ["drills"], ["doc"]]);
+        // The process of a background step must run it itself.
+        assert_eq!(schedule("doc").foreground, ["doc"]);
     }
 
     #[test]

@@ -9,11 +9,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::ci;
+use crate::{ci, dist};
 
 /// Runs `compat/run` with `KIVA_BIN` and `CARGO_TARGET_DIR` set; false when it fails.
 pub(crate) fn run(root: &Path) -> Result<bool> {
-    let binary = binary(root)?;
+    let binary = dist::chosen_or_built(root)?;
     println!("   compat/run with KIVA_BIN={}", binary.display());
     let status = Command::new("bash")
         .arg(root.join("compat/run"))
@@ -24,16 +24,6 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
         .status()
         .context("bash could not be started")?;
     Ok(status.success())
-}
-
-/// Returns the binary in `KIVA_BIN`, or else builds one with `--release`.
-pub(crate) fn binary(root: &Path) -> Result<PathBuf> {
-    if let Some(binary) = std::env::var_os("KIVA_BIN") {
-        return Ok(std::path::absolute(binary)?);
-    }
-    let build = ["build", "--release", "--locked", "--bin", "kiva"];
-    ensure!(ci::cargo(root, &build, &[])?, "the build has failed");
-    Ok(target_dir(root)?.join("release/kiva"))
 }
 
 /// Builds the official client as a program that takes commands line by line, and returns its path.

@@ -182,10 +182,10 @@ fn has(tool: &str) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Builds a bench, and says where it is.
+/// Builds a bench on the crates of the binary's build, and says where it is.
 fn bench(root: &Path, package: &str, name: &str) -> Result<PathBuf> {
     let output = Command::new(ci::cargo_path())
-        .args(["bench", "--locked", "--no-run", "--message-format", "json"])
+        .args(["bench", "--locked", "--profile", "dist", "--no-run", "--message-format", "json"])
         .args(["--package", package, "--bench", name])
         .current_dir(root)
         .stderr(Stdio::inherit())

@@ -1,5 +1,5 @@
 //! Build of the binary as it is packaged: with profile `dist`, slower to build and faster to run
-//! than `--release`. Every measurement uses it.
+//! than `--release`. Every measurement uses it, and so does the full tier of the tests.
 
 use std::path::{Path, PathBuf};
 
@@ -12,6 +12,14 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf> {
     let build = ["build", "--profile", "dist", "--package", "kiva-cli", "--locked"];
     ensure!(ci::cargo(root, &build, &[])?, "the build of the binary failed");
     Ok(compat::target_dir(root)?.join("dist").join("kiva"))
+}
+
+/// Returns the binary in `KIVA_BIN`, or else builds one.
+pub(crate) fn chosen_or_built(root: &Path) -> Result<PathBuf> {
+    match std::env::var_os("KIVA_BIN") {
+        Some(binary) => Ok(std::path::absolute(binary)?),
+        None => build(root),
+    }
 }
 
 #[derive(clap::Args)]

@@ -1,6 +1,6 @@
 //! Slow steps of `cargo xtask ci --full`, most of which need more than Rust.
 //!
-//! Those with servers under load use the binary in `KIVA_BIN`, or else a release build.
+//! Those with servers under load use the binary in `KIVA_BIN`, or else build one with `dist`.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::{SLOW_TEST_TIMEOUT, cargo, cargo_test};
-use crate::{Task, compat};
+use crate::{Task, compat, dist};
 
 /// Names of the steps, in their order.
 pub(super) const STEPS: [&str; 13] = [
@@ -27,6 +27,9 @@ pub(super) const STEPS: [&str; 13] = [
     "simulations",
     "seeded-bugs",
 ];
+
+/// Steps without servers, whose result does not depend on their speed.
+pub(super) const COMPUTING_STEPS: [&str; 4] = ["doc", "features", "simulations", "seeded-bugs"];
 
 /// Commits from which a cluster can be upgraded, the oldest first.
 const RELEASES: [&str; 3] = ["797f41b", "c654ccd2", "fc6f21b1"];
@@ -53,7 +56,7 @@ const SEEDED_BUGS: [&str; 3] = [
 /// Runs a step; false when it failed.
 pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
     let run_task = |words: &[&str]| {
-        let binary = compat::binary(root)?.display().to_string();
+        let binary = dist::chosen_or_built(root)?.display().to_string();
         Task::from_words(&[words, &["--binary", &binary]].concat())?.run(root)
     };
     let run_cargo = |line: &str| cargo(root, &Vec::from_iter(line.split(' ')), &[]);
@@ -66,7 +69,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "features" => {
             all(FEATURE_SETS, |set| run_cargo(&format!("clippy --locked {set} -- -D warnings")))
         }
-        "packages" => passes(script(root, "packaging/check")?.arg(compat::binary(root)?)),
+        "packages" => passes(script(root, "packaging/check")?.arg(dist::chosen_or_built(root)?)),
         "compat" => compat::run(root),
         "migration" => migration(root),
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
@@ -96,7 +99,7 @@ fn check_ycsb(root: &Path) -> Result<bool> {
     })
 }
 
-/// Runs apart from `compat`, because the writers' pause is a figure of a release build.
+/// Runs apart from `compat`, because the writers' pause is a figure of an optimised build.
 fn migration(root: &Path) -> Result<bool> {
     let mut run = script(root, "compat/run")?;
     run.env("CARGO_TARGET_DIR", compat::target_dir(root)?.join("compat"));
@@ -121,7 +124,7 @@ fn all<T>(items: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<bool>)
 
 fn script(root: &Path, path: impl AsRef<Path>) -> Result<Command> {
     let mut script = Command::new(root.join(path));
-    script.current_dir(root).env("KIVA_BIN", compat::binary(root)?);
+    script.current_dir(root).env("KIVA_BIN", dist::chosen_or_built(root)?);
     script.env("CARGO_TARGET_DIR", compat::target_dir(root)?).envs([SLOW_TEST_TIMEOUT]);
     Ok(script)
 }
