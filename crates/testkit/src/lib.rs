@@ -4,12 +4,14 @@
 //! |---|---|
 //! | [`script`] | behaviour tests as text files: readable keys, values and timestamps |
 //! | [`sim`] | deterministic simulation from a seed: network, clocks, futures, faults |
-//! | [`stepped`] | a cluster that a test drives by hand: deliver, hold back, crash, pass time |
-//! | [`client_world`] | the product's client on that cluster: traces and faults of calls |
+//! | `stepped` | a cluster that a test drives by hand: deliver, hold back, crash, pass time |
+//! | `client_world` | the product's client on that cluster: traces and faults of calls |
 //! | [`engine`] | an engine that a test counts, stalls, crashes or watches |
 //! | [`check`] | consistency checkers: linearizability and snapshot isolation |
-//! | [`placement`] | simulation of the scheduler's policies on stores modelled as numbers |
+//! | `placement` | simulation of the scheduler's policies on stores modelled as numbers |
 //! | [`workload`] | client workloads, each with an invariant to verify |
+//!
+//! The modules without a link need a feature of this crate.
 
 pub mod check;
 #[cfg(feature = "cluster")]

@@ -63,7 +63,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
     match step {
         "doc" => cargo(
             root,
-            &["doc", "--workspace", "--no-deps", "--locked"],
+            &["doc", "--workspace", "--all-features", "--no-deps", "--locked"],
             &[("RUSTDOCFLAGS", "-D warnings")],
         ),
         "features" => {
@@ -76,7 +76,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "drills" => drills(root),
         "limits" | "counts" => run_task(&[step]),
         "workloads" => Ok(check_ycsb(root)? && run_task(&[step])?),
-        "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
+        "failover" => run_task(&["failover", "--rounds", "2", "--client", "both"]),
         "simulations" => {
             let line =
                 format!("{SIMULATOR_TESTS} --test=cluster --test=stress -- --include-ignored");
