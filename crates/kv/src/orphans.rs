@@ -15,25 +15,34 @@
 //! ([`check_status`](kiva_txn::check_status())): a live transaction continues, and its locks are
 //! checked again after [`ORPHAN_RECHECK_MS`].
 //!
+//! An expired pessimistic primary is removed without a record. The client that has met the lock may
+//! check it just after the store has, and the official Rust client fails if it finds nothing. So
+//! the store remembers the last of these primaries.
+//!
 //! All times are physical parts of scheduler timestamps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use kiva_base::{EncodedKey, IgnorePoison, LockInfo, Timestamp};
+use kiva_base::{EncodedKey, IgnorePoison, Key, LockInfo, Timestamp};
 use kiva_engine::{Cf, EngineError};
+use kiva_txn::CheckStatus;
 use kiva_txn::lock::Lock;
 
 use crate::executor::Executor;
-use crate::limits::{ORPHAN_AGE_MS, ORPHAN_KEYS_MAX, ORPHAN_RECHECK_MS, ORPHANS_MAX};
+use crate::limits::{
+    EXPIRED_PRIMARIES_MAX, ORPHAN_AGE_MS, ORPHAN_KEYS_MAX, ORPHAN_RECHECK_MS, ORPHANS_MAX,
+};
 
 /// Transactions whose locks blocked a command or limit the safe timestamp.
 #[derive(Default)]
 pub struct Orphans {
     candidates: Mutex<OrphanCandidates>,
+    /// Start timestamps and keys of removed pessimistic primaries, the oldest first.
+    expired_primaries: Mutex<VecDeque<(Timestamp, Key)>>,
 }
 
 /// Invariant: each transaction has at least one key.
@@ -85,6 +94,23 @@ impl Orphans {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    /// Remembers that a check has removed an expired pessimistic primary.
+    pub(crate) fn on_primary_expired(&self, check: &CheckStatus) {
+        // A copy, which does not keep the request's buffer alive.
+        let primary = Key(Bytes::copy_from_slice(check.primary.as_bytes()));
+        let mut expired = self.expired_primaries.lock().ignore_poison();
+        if expired.len() == EXPIRED_PRIMARIES_MAX {
+            expired.pop_front();
+        }
+        expired.push_back((check.lock_ts, primary));
+    }
+
+    /// Returns true if an earlier check has removed the primary that this one asks for.
+    pub(crate) fn has_expired(&self, check: &CheckStatus) -> bool {
+        let expired = self.expired_primaries.lock().ignore_poison();
+        expired.iter().any(|(start_ts, key)| *start_ts == check.lock_ts && *key == check.primary)
     }
 
     /// Completes when a command has met an expired lock. For a single task.

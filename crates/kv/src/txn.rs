@@ -5,6 +5,7 @@
 
 use std::ops::ControlFlow;
 
+use kiva_api::store::StatusAction;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
 use kiva_base::{Feature, Key, KeyRange, LockInfo, Timestamp};
@@ -573,9 +574,19 @@ impl Executor {
         let until = self.clock().now() + PRIMARY_WAIT_MAX;
         // Doubled each time, since many clients may check the same primary.
         let mut pause = PRIMARY_RETRY_DELAY;
+        let orphans = self.concurrency_manager().orphans();
         loop {
             let status = self.write(ctx, command.clone()).await?;
+            let expired = StatusAction::TtlExpirePessimisticRollback;
+            if matches!(status, Ok(TxnStatus::RolledBack { action }) if action == expired) {
+                orphans.on_primary_expired(&command);
+            }
             let is_missing = matches!(status, Err(KeyError::TxnNotFound { .. }));
+            if is_missing && command.resolving_pessimistic_lock && orphans.has_expired(&command) {
+                return Ok(Ok(TxnStatus::RolledBack {
+                    action: StatusAction::LockNotExistDoNothing,
+                }));
+            }
             if !is_missing || self.clock().now() >= until {
                 return Ok(status);
             }

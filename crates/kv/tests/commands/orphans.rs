@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_executor::block_on;
 use futures_util::poll;
+use kiva_api::store::StatusAction;
 use kiva_base::error::KeyError;
 use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
 use kiva_kv::Error;
@@ -126,15 +127,18 @@ fn a_command_that_meets_an_expired_lock_makes_it_urgent() {
     assert!(!is_urgent(), "the signal is sent once");
 }
 
-fn check(store: &Store) -> Result<KeyResult<TxnStatus>, Error> {
-    let command = CheckStatus {
+fn status_check() -> CheckStatus {
+    CheckStatus {
         primary: "primary".into(),
         lock_ts: START,
         caller_start_ts: START.next(),
         current_ts: START.next(),
         verify_is_primary: true,
         ..CheckStatus::default()
-    };
+    }
+}
+
+fn check(store: &Store, command: CheckStatus) -> Result<KeyResult<TxnStatus>, Error> {
     block_on(store.executor.check_status(&store.ctx, command))
 }
 
@@ -143,29 +147,60 @@ fn check(store: &Store) -> Result<KeyResult<TxnStatus>, Error> {
 fn a_status_check_waits_for_a_missing_primary() {
     let store = Store::new();
     thread::scope(|threads| {
-        let status_check = threads.spawn(|| check(&store));
+        let checking = threads.spawn(|| check(&store, status_check()));
         let prewrite = prewrite(&[("primary", MutationOp::Put("new".into()))], START.0);
         let reply = store.write(prewrite);
         reply.expect("the store works").expect("no conflict");
-        while !status_check.is_finished() {
+        while !checking.is_finished() {
             store.clock.advance(PRIMARY_WAIT_MAX / 100);
             thread::yield_now();
         }
-        let status = status_check.join().expect("no panic").expect("the store works");
+        let status = checking.join().expect("no panic").expect("the store works");
         assert!(matches!(status, Ok(TxnStatus::Alive { .. })), "{status:?}");
     });
 }
 
-#[test]
-fn a_status_check_reports_a_primary_that_never_appears() {
-    let store = Store::new();
+/// Runs a status check, and lets its wait for the primary pass.
+fn check_impatiently(store: &Store, command: CheckStatus) -> KeyResult<TxnStatus> {
     thread::scope(|threads| {
-        let status_check = threads.spawn(|| check(&store));
-        while !status_check.is_finished() {
+        let checking = threads.spawn(|| check(store, command));
+        while !checking.is_finished() {
             store.clock.advance(PRIMARY_WAIT_MAX);
             thread::yield_now();
         }
-        let status = status_check.join().expect("no panic").expect("the store works");
+        checking.join().expect("no panic").expect("the store works")
+    })
+}
+
+#[test]
+fn a_status_check_reports_a_primary_that_never_appears() {
+    let status = check_impatiently(&Store::new(), status_check());
+    assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
+}
+
+/// The store resolves a lock at the same time as the client that has met it.
+#[test]
+fn the_second_check_of_an_expired_pessimistic_primary_does_not_fail() {
+    let store = Store::new();
+    let request = lock_request("primary", START.0);
+    let locked = block_on(store.executor.lock(&store.ctx, request, Duration::ZERO));
+    locked.expect("the store works").expect("the key is unlocked");
+    let late = CheckStatus {
+        current_ts: at(START_MS + TTL_MS + 1),
+        resolving_pessimistic_lock: true,
+        ..status_check()
+    };
+    for action in [StatusAction::TtlExpirePessimisticRollback, StatusAction::LockNotExistDoNothing]
+    {
+        assert_eq!(check_impatiently(&store, late.clone()), Ok(TxnStatus::RolledBack { action }));
+    }
+
+    let other_txn = CheckStatus { lock_ts: START.next(), ..late.clone() };
+    let other_primary = CheckStatus { primary: "other".into(), ..late.clone() };
+    // Only a rollback record can keep this transaction from committing.
+    let of_prewrite = CheckStatus { resolving_pessimistic_lock: false, ..late };
+    for command in [other_txn, other_primary, of_prewrite] {
+        let status = check_impatiently(&store, command);
         assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
-    });
+    }
 }
