@@ -5,10 +5,10 @@
 //! `test` is the README's `cargo test`, with more seeds; `processes` runs the binary of the same
 //! build.
 //!
-//! `--full` adds the [slow steps](full).
+//! `--full` adds the [slow steps](full), in several [lanes].
 
-mod background;
 mod full;
+mod lanes;
 mod runtime;
 
 use std::fmt;
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use self::lanes::Lane;
 use crate::{licenses, tidy};
 
 /// The steps by name, in the order they run.
@@ -102,51 +103,28 @@ impl fmt::Display for StepReport {
     }
 }
 
-/// Steps of a plan, by when they run.
-struct Schedule {
-    first: Vec<&'static str>,
-    /// Slow steps, after the first ones.
-    foreground: Vec<&'static str>,
-    /// Slow steps that run [beside those](background).
-    background: Vec<&'static str>,
-}
-
-impl Schedule {
-    fn of(steps: Vec<&'static str>) -> Self {
-        let (first, slow): (_, Vec<_>) = steps.into_iter().partition(|it| STEPS.contains(it));
-        let (background, foreground): (_, Vec<_>) =
-            slow.into_iter().partition(|it| full::COMPUTING_STEPS.contains(it));
-        if foreground.is_empty() {
-            return Self { first, foreground: background, background: Vec::new() };
-        }
-        Self { first, foreground, background }
-    }
-}
-
 /// Runs the steps of `plan`; false when one failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let has_failed = AtomicBool::new(false);
-    let in_turn = |steps: &[&'static str], run: fn(&Path, &str) -> Result<bool>| {
+    let in_turn = |lane: Lane, steps: &[&'static str]| {
         let mut reports = Vec::new();
         for step in steps {
             if has_failed.load(Ordering::Relaxed) && !plan.keep_going {
                 break;
             }
-            let report = StepReport::of(step, || run(root, step));
+            let report = StepReport::of(step, || lane.run(root, step));
             println!("== {report}\n");
             has_failed.fetch_or(!report.passed, Ordering::Relaxed);
             reports.push(report);
         }
         reports
     };
-    let schedule = Schedule::of(plan.steps());
+    let (first, slow): (Vec<_>, _) = plan.steps().into_iter().partition(|it| STEPS.contains(it));
     let (reports, elapsed) = timed(|| {
-        let mut reports = in_turn(&schedule.first, run_in_foreground);
-        let slow = runtime::join(
-            || in_turn(&schedule.foreground, run_in_foreground),
-            || in_turn(&schedule.background, background::run_step),
-        );
-        reports.extend(slow.into_iter().flatten());
+        let mut reports = in_turn(Lane::Foreground, &first);
+        let lanes = lanes::assign(&slow);
+        let of_lanes = runtime::map_at_once(&lanes, |(lane, steps)| in_turn(*lane, steps));
+        reports.extend(of_lanes.into_iter().flatten());
         reports
     });
     let passed = !has_failed.into_inner();
@@ -155,11 +133,6 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         println!("   {report}");
     }
     Ok(passed)
-}
-
-fn run_in_foreground(root: &Path, step: &str) -> Result<bool> {
-    println!("== {step}");
-    run_step(root, step)
 }
 
 fn run_step(root: &Path, step: &str) -> Result<bool> {
@@ -251,15 +224,6 @@ mod tests {
     fn slow_steps_run_on_request() {
         assert_eq!(parse(&["--full"]).unwrap().steps(), [&STEPS[..], &full::STEPS].concat());
         assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps(), ["fmt", "drills"]);
-    }
-
-    #[test]
-    fn steps_that_compute_run_in_the_background_of_those_with_servers() {
-        let schedule = |only| Schedule::of(parse(&["--only", only]).unwrap().steps());
-        let Schedule { first, foreground, background } = schedule("doc,drills,fmt");
-        assert_eq!([first, foreground, background], [["fmt"], ["drills"], ["doc"]]);
-        // The process of a background step must run it itself.
-        assert_eq!(schedule("doc").foreground, ["doc"]);
     }
 
     #[test]

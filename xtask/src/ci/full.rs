@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
+use super::lanes::Lane;
 use super::{SLOW_TEST_TIMEOUT, cargo, cargo_test};
 use crate::{Task, compat, dist};
 
@@ -22,14 +23,11 @@ pub(super) const STEPS: [&str; 13] = [
     "drills",
     "limits",
     "workloads",
-    "counts",
     "failover",
+    "counts",
     "simulations",
     "seeded-bugs",
 ];
-
-/// Steps without servers, whose result does not depend on their speed.
-pub(super) const COMPUTING_STEPS: [&str; 4] = ["doc", "features", "simulations", "seeded-bugs"];
 
 /// Commits from which a cluster can be upgraded, the oldest first.
 const RELEASES: [&str; 3] = ["797f41b", "c654ccd2", "fc6f21b1"];
@@ -46,12 +44,18 @@ const FEATURE_SETS: [&str; 4] = [
 /// one, so that the search for them reuses this build.
 const SIMULATOR_TESTS: &str = "test --locked --profile=sim -p kiva-testkit --features=seeded-bugs";
 
-/// Arguments of `cargo test` that search for seeded bugs outside the simulator.
-const SEEDED_BUGS: [&str; 3] = [
-    "-p kiva-raft seeded_bugs",
-    "-p kiva-raftstore detected",
-    "-p kiva-txn --profile=sim --test exhaustive",
-];
+/// Arguments of `cargo test` that search for seeded bugs without an optimised build.
+const SEEDED_BUGS: [&str; 2] =
+    ["-p kiva-raft seeded_bugs", "-p kiva-raftstore --test=stores detected"];
+
+/// Returns the lane of a step. `compat` takes almost as long as all other steps with servers.
+pub(super) fn lane_of(step: &str) -> Lane {
+    match step {
+        "compat" => Lane::Background,
+        "doc" | "features" | "simulations" | "seeded-bugs" => Lane::Idle,
+        _ => Lane::Foreground,
+    }
+}
 
 /// Runs a step; false when it failed.
 pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
@@ -85,7 +89,9 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "seeded-bugs" => {
             let search = |tests| format!("test --locked --features=seeded-bugs {tests}");
             let mut lines = Vec::from(SEEDED_BUGS.map(search));
-            lines.push(format!("{SIMULATOR_TESTS} --test=seeded_bugs"));
+            lines.push(format!(
+                "{SIMULATOR_TESTS} -p kiva-txn --test=exhaustive --test=seeded_bugs"
+            ));
             all(lines, |line| cargo_test(root, &line, &[]))
         }
         other => bail!("no step is called `{other}`"),

@@ -1,12 +1,13 @@
-//! The second thread, which waits for the steps in the background.
+//! The threads that wait for steps at the same time.
 
 use std::panic::resume_unwind;
 use std::thread;
 
-/// Runs two functions at the same time, and returns both results.
-pub(super) fn join<T: Send>(here: impl FnOnce() -> T, beside: impl FnOnce() -> T + Send) -> [T; 2] {
+/// Runs a function for all items at once, and returns the results in their order.
+pub(super) fn map_at_once<T: Sync, R: Send>(items: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
     thread::scope(|scope| {
-        let beside = scope.spawn(beside);
-        [here(), beside.join().unwrap_or_else(|panic| resume_unwind(panic))]
+        let threads = Vec::from_iter(items.iter().map(|item| scope.spawn(|| run(item))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
     })
 }
