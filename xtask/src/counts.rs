@@ -37,6 +37,9 @@ const TOLERANCE: f64 = 0.02;
 const TOLERANCE_LIVE: f64 = 0.05;
 /// Duration of `kiva bench` under `strace`, in seconds.
 const SECONDS: &str = "4";
+/// Packages of the benches. Each build names all, so that dependencies have the same features,
+/// and are compiled once.
+const BENCH_PACKAGES: [&str; 3] = ["kiva-kv", "kiva-raftlog", "kiva-raftstore"];
 /// Functions that allocate.
 const ALLOCATORS: [&str; 5] = ["malloc", "calloc", "realloc", "posix_memalign", "aligned_alloc"];
 /// Until `strace` holds every thread of a store.
@@ -115,14 +118,14 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
     };
     // A lone put makes nine calls. The rest is the store's timers, whose share grows on a busy
     // machine, because fewer puts fit into the time.
-    for (clients, most) in [(1, 9.3), (64, 2.5)] {
+    for (clients, most) in [(1, 9.2), (64, 2.5)] {
         rows.push(of_live(Live::Calls, clients, most)?);
     }
     for (clients, most) in [(1, 1.05), (64, 0.06), (256, 0.02)] {
         rows.push(of_live(Live::Syncs, clients, most)?);
     }
-    let path = bench(root, "kiva-kv", "path")?;
-    let log = bench(root, "kiva-raftlog", "log")?;
+    let path = bench(root, "path")?;
+    let log = bench(root, "log")?;
     let has_valgrind = has("valgrind");
     // A put and a get through the network may cost 20,000 and 6,000 more than an echo; of the
     // former the network takes a part that is not here.
@@ -159,12 +162,12 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
             row("allocations", cost.map(|cost| cost.1), allocations);
         }
     }
-    let rounds = bench(root, "kiva-raftstore", "rounds")?;
+    let rounds = bench(root, "rounds")?;
     let gone = has_valgrind.then(|| lines::gone_per_write(&rounds)).transpose()?;
     rows.push(Row {
         what: "cold lines per write, 256 regions".into(),
         count: gone,
-        target: Some(53.7),
+        target: Some(51.9),
         tolerance: TOLERANCE,
         note: missing(gone, "valgrind"),
     });
@@ -182,16 +185,17 @@ fn has(tool: &str) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Builds a bench on the crates of the binary's build, and says where it is.
-fn bench(root: &Path, package: &str, name: &str) -> Result<PathBuf> {
+/// Builds a bench as the packages are built, and says where it is.
+fn bench(root: &Path, name: &str) -> Result<PathBuf> {
     let output = Command::new(ci::cargo_path())
         .args(["bench", "--locked", "--profile", "dist", "--no-run", "--message-format", "json"])
-        .args(["--package", package, "--bench", name])
+        .args(BENCH_PACKAGES.iter().flat_map(|package| ["--package", package]))
+        .args(["--bench", name])
         .current_dir(root)
         .stderr(Stdio::inherit())
         .output()
         .context("cargo could not be started")?;
-    ensure!(output.status.success(), "the bench {name} of {package} does not build");
+    ensure!(output.status.success(), "the bench {name} does not build");
     let messages = String::from_utf8(output.stdout)?;
     let built = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let built = built.filter(|message| message["target"]["name"] == name);
