@@ -155,6 +155,12 @@ pub trait Iter: Send {
     fn next_key(&mut self) -> Result<Option<(Bytes, usize)>, EngineError> {
         Ok(self.next()?.map(|(key, value)| (key, value.len())))
     }
+
+    /// Skips the pairs below `target` in a forward iteration, for less than a new iterator costs.
+    /// Never moves back. Returns false, and stays where it is, if it has no such shortcut.
+    fn seek(&mut self, _target: &[u8]) -> Result<bool, EngineError> {
+        Ok(false)
+    }
 }
 
 /// State of an engine with regard to writes.

@@ -95,6 +95,10 @@ impl Iter for CancellableIter {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         if self.token.step() { Ok(None) } else { self.iter.next() }
     }
+
+    fn seek(&mut self, target: &[u8]) -> Result<bool, EngineError> {
+        self.iter.seek(target)
+    }
 }
 
 #[cfg(test)]

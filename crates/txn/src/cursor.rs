@@ -8,10 +8,15 @@ use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 use crate::limits::STEPS_BEFORE_SEEK;
 use crate::outcome::TxnError;
 
+/// Seeks without steps before them, after steps have failed. They add one failed step per key to
+/// keys with long histories, and bound the needless seeks where short ones follow.
+const EAGER_SEEKS: usize = STEPS_BEFORE_SEEK;
+
 /// Current pair of an iteration.
 ///
-/// Engine iterators cannot seek. A few steps are the cheapest way past a key with few versions; a
-/// new iterator is the cheapest way past thousands. The cursor tries steps first.
+/// A few steps are the cheapest way past a key with few versions; a seek is the cheapest way past
+/// many. The cursor tries steps first, unless they have just failed: neighbouring keys tend to have
+/// similar histories.
 pub(crate) struct Cursor<'a> {
     view: &'a dyn EngineSnapshot,
     cf: Cf,
@@ -19,6 +24,8 @@ pub(crate) struct Cursor<'a> {
     order: Order,
     iter: Box<dyn Iter>,
     current: Option<(Bytes, Bytes)>,
+    /// Seeks that are left until steps get another try.
+    eager_seeks: usize,
 }
 
 impl<'a> Cursor<'a> {
@@ -31,7 +38,7 @@ impl<'a> Cursor<'a> {
     ) -> Result<Self, TxnError> {
         let mut iter = view.iter(cf, range, order);
         let current = iter.next()?;
-        Ok(Self { view, cf, range: range.clone(), order, iter, current })
+        Ok(Self { view, cf, range: range.clone(), order, iter, current, eager_seeks: 0 })
     }
 
     /// Returns the current key and value; `None` at the end.
@@ -56,7 +63,9 @@ impl<'a> Cursor<'a> {
         &mut self,
         mut is_reached: impl FnMut(&[u8]) -> bool,
     ) -> Result<bool, TxnError> {
-        for _ in 0..STEPS_BEFORE_SEEK {
+        // One step passes a key with one version, so that it never costs a seek.
+        let steps = if self.eager_seeks > 0 { 1 } else { STEPS_BEFORE_SEEK };
+        for _ in 0..steps {
             match &self.current {
                 Some((key, _)) if !is_reached(key) => self.advance()?,
                 _ => return Ok(true),
@@ -65,9 +74,14 @@ impl<'a> Cursor<'a> {
         Ok(self.current.as_ref().is_none_or(|(key, _)| is_reached(key)))
     }
 
-    /// Seeks to `target` with a new iterator. Forward, this is the first key at or above it; in
-    /// reverse, the first key below it.
+    /// Seeks to `target`, which lies beyond the current key. Forward, this is the first key at or
+    /// above it; in reverse, the first key below it.
     pub(crate) fn seek(&mut self, target: Vec<u8>) -> Result<(), TxnError> {
+        if self.order == Order::Forward && self.iter.seek(&target)? {
+            self.eager_seeks = self.eager_seeks.checked_sub(1).unwrap_or(EAGER_SEEKS);
+            return self.advance();
+        }
+        self.eager_seeks = 0;
         // No pairs remain if the target lies outside the range.
         let Some(rest) = remaining_range(&self.range, target, self.order) else {
             self.current = None;

@@ -221,6 +221,28 @@ fn a_read_of_the_versions_of_a_key_skips_the_runs_without_it() {
 }
 
 #[test]
+fn a_seek_reads_only_the_block_of_its_target() {
+    const KEYS: u32 = 20_000;
+    let (_directory, engine) = create();
+    write(&engine, Cf::Write, (0..KEYS).map(key), 256);
+    // Near targets share a block, far ones lie in other partitions and tables.
+    for distance in [3, 100, 5_000] {
+        let before = engine.stats().data_blocks_read;
+        let mut pairs = engine.snapshot().iter(Cf::Write, &KeyRange::ALL, Order::Forward);
+        let mut seeks = 0;
+        for number in (0..KEYS).step_by(distance) {
+            assert_eq!(pairs.next().unwrap().unwrap().0, key(number));
+            assert!(pairs.seek(&key(number + distance as u32)).unwrap());
+            seeks += 1;
+        }
+        assert_eq!(pairs.next().unwrap(), None);
+        drop(pairs);
+        let blocks = engine.stats().data_blocks_read - before;
+        assert!(blocks <= (seeks + 4).min(u64::from(KEYS) / 10), "{blocks} for {seeks} seeks");
+    }
+}
+
+#[test]
 fn a_read_that_must_not_block_gives_up_until_its_data_is_cached() {
     // The temporary directory may be in memory, where no read blocks.
     let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -146,6 +146,7 @@ fn compare(
         .map(|((_, key), value)| (key.clone().into(), value.clone().into()))
         .collect();
     prop_assert_eq!(&pairs(snapshot, cf, range, Order::Forward), &expected);
+    compare_seeks(&expected, snapshot, cf, range)?;
     expected.reverse();
     prop_assert_eq!(&pairs(snapshot, cf, range, Order::Reverse), &expected);
     for (key, value) in &expected {
@@ -155,6 +156,30 @@ fn compare(
     let others = [&b"missing"[..], b"", b"\0", b"d", b"l", range.start(), range.end()];
     for key in others.into_iter().filter(|key| !model.contains_key(&(cf, key.to_vec()))) {
         prop_assert_eq!(snapshot.get(cf, key).expect("reads"), None);
+    }
+    Ok(())
+}
+
+/// Seeks over distances from zero to beyond the end: to a key, and to just after one.
+fn compare_seeks(
+    expected: &[(Bytes, Bytes)],
+    snapshot: &dyn EngineSnapshot,
+    cf: Cf,
+    range: &KeyRange,
+) -> Result<(), TestCaseError> {
+    for (distance, suffix) in [0, 1, 2, 7, 30].into_iter().flat_map(|it| [(it, ""), (it, "\0")]) {
+        let mut iter = snapshot.iter(cf, range, Order::Forward);
+        let mut position = 0;
+        while let Some(pair) = iter.next().expect("iterates") {
+            prop_assert_eq!(Some(&pair), expected.get(position));
+            let key = expected.get(position + distance).map_or(&[0xFF; 32][..], |it| &it.0);
+            let target = [key, suffix.as_bytes()].concat();
+            position += 1;
+            if iter.seek(&target).expect("seeks") {
+                position = position.max(expected.partition_point(|it| it.0 < target));
+            }
+        }
+        prop_assert_eq!(position, expected.len());
     }
     Ok(())
 }

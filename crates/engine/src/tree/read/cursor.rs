@@ -81,7 +81,7 @@ impl RunCursor {
         loop {
             let KeySpan { start, end } = &scan.span;
             let next = match scan.order {
-                Order::Forward => run.first_from(beyond.unwrap_or(start)),
+                Order::Forward => run.first_from(beyond.map_or(start, |it| it.max(start))),
                 Order::Reverse => run.last_before(beyond.unwrap_or(end)),
             };
             let Some(table) = next.filter(|it| it.span.overlaps(&scan.span)) else {
@@ -106,6 +106,23 @@ impl RunCursor {
         let has_moved = match &mut self.at {
             CursorPosition::Table(cursor) => cursor.advance(scan)?,
             CursorPosition::Memtable(cursor) => cursor.advance(scan),
+            CursorPosition::Legacy(cursor) => cursor.advance(scan.order)?,
+        };
+        Ok(has_moved || self.open_next_table(scan)?)
+    }
+
+    /// Returns false for a table of the legacy format, which can only step.
+    pub(crate) fn can_seek(&self) -> bool {
+        !matches!(self.at, CursorPosition::Legacy(_))
+    }
+
+    /// Moves forward to the start of the scan, which has passed the cursor. Returns false at the
+    /// end.
+    pub(crate) fn seek(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let has_moved = match &mut self.at {
+            CursorPosition::Table(cursor) => cursor.seek(scan)?,
+            CursorPosition::Memtable(cursor) => cursor.seek(scan),
+            // The caller seeks again while the cursor is behind.
             CursorPosition::Legacy(cursor) => cursor.advance(scan.order)?,
         };
         Ok(has_moved || self.open_next_table(scan)?)

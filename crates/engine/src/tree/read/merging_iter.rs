@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::cursor::RunCursor;
 use crate::Order;
 use crate::tree::error::Result;
@@ -78,6 +80,27 @@ impl MergingIter {
         let current = self.cursors.last();
         let reader = &mut self.scan.reader;
         Ok(current.map(|(source, cursor)| MergedEntry { cursor, source: *source, reader }))
+    }
+
+    /// Returns true if [`Self::seek`] may be called.
+    pub(crate) fn can_seek(&self) -> bool {
+        self.scan.order == Order::Forward && self.cursors.iter().all(|(_, it)| it.can_seek())
+    }
+
+    /// Skips the entries below a key. Only the cursors that are behind it move.
+    pub(crate) fn seek(&mut self, target: Bytes) -> Result<()> {
+        if self.cursors.last().is_none_or(|(_, current)| *current.key() >= *target) {
+            return Ok(());
+        }
+        self.scan.span.start = target;
+        while let Some(mut behind) = self.cursors.pop_if(|it| *it.1.key() < *self.scan.span.start) {
+            if behind.1.seek(&mut self.scan)? {
+                self.insert(behind);
+            }
+        }
+        self.has_started = false;
+        self.may_be_tied = true;
+        Ok(())
     }
 
     #[inline]

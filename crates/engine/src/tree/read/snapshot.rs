@@ -180,6 +180,19 @@ impl Iter for TreeIter {
     fn next_key(&mut self) -> Result<Option<(Bytes, usize)>> {
         self.find(|entry| Ok(entry.cursor.stored_value()?.size()))
     }
+
+    fn seek(&mut self, target: &[u8]) -> Result<bool> {
+        if !matches!(self.state, IterState::Open) || !self.entries.can_seek() {
+            return Ok(false);
+        }
+        let target = stored_key(self.cf, target);
+        // Beyond the bound of a range tombstone, other sources are visible.
+        if self.rest.is_some() && *target >= *self.entries.scan.span.end {
+            return Ok(false);
+        }
+        self.entries.seek(target.into()).inspect_err(|_| self.state = IterState::Ended)?;
+        Ok(true)
+    }
 }
 
 impl Drop for TreeIter {

@@ -243,6 +243,13 @@ impl MemtableCursor {
         self.settle(scan).is_some()
     }
 
+    /// Moves forward to the start of the scan, which has passed the cursor. Returns false at the
+    /// end.
+    pub(crate) fn seek(&mut self, scan: &ScanState) -> bool {
+        self.at = self.memtable.entries.seek(&scan.span.start, SeqNo::MAX).1;
+        self.settle(scan).is_some()
+    }
+
     /// Finds the next key with a visible entry: from `at` on, or in reverse from `before` on.
     fn settle(&mut self, scan: &ScanState) -> Option<()> {
         let list = &self.memtable.entries;

@@ -70,6 +70,19 @@ impl TableCursor {
         Ok(true)
     }
 
+    /// Moves forward to the start of the scan, which has passed the cursor. Returns false at the
+    /// end. Reads no block that it already holds.
+    pub(crate) fn seek(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let target = &scan.span.start;
+        // An index has last keys, so the same search serves each of the three levels.
+        if !self.data.skip_below(target)
+            && !self.blocks.index.as_mut().is_some_and(|index| index.skip_below(target))
+        {
+            self.blocks.top.skip_below(target);
+        }
+        self.advance(scan)
+    }
+
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         self.data.block.key(self.position)
@@ -131,6 +144,14 @@ impl BlockRange {
         let mut range = Self::new(block, table, scan);
         range.positions.end = (range.positions.end + 1).min(range.block.count());
         range
+    }
+
+    /// Drops the entries below a key. Returns false if none remain.
+    fn skip_below(&mut self, key: &[u8]) -> bool {
+        let Range { start, end } = self.positions;
+        let remains = start < end && self.block.key(end - 1) >= key;
+        self.positions.start = if remains { self.block.seek(key).max(start) } else { end };
+        remains
     }
 
     #[inline]
