@@ -22,6 +22,7 @@ const ROOTS: &[&str] = &[
     "kivapb/changes.proto",
     "kivapb/raw_snapshot.proto",
     "kivapb/recovery.proto",
+    "kivatxnpb.proto",
     "meta_storagepb.proto",
     "pdpb/pd.proto",
     "resource_manager.proto",
@@ -32,7 +33,7 @@ const ROOTS: &[&str] = &[
 
 /// Large response fields that are rarely set. They are boxed, so that moving a value or a pair does
 /// not move space for every possible error.
-const BOXED_FIELDS: [&str; 21] = [
+const BOXED_FIELDS: &[&str] = &[
     "region_error",
     "exec_details_v2",
     ".kvrpcpb.GetResponse.error",
@@ -49,6 +50,10 @@ const BOXED_FIELDS: [&str; 21] = [
     ".kvrpcpb.CleanupResponse.error",
     ".kvrpcpb.GCResponse.error",
     ".kvrpcpb.KvPair.error",
+    ".kvrpcpb.ReserveResponse.error",
+    ".kvrpcpb.AtomicCommitResponse.error",
+    ".kvrpcpb.StampLocksResponse.error",
+    ".kvrpcpb.LockScanResponse.error",
     ".coprocessor.Response.locked",
     ".coprocessor.Response.exec_details",
     ".kvrpcpb.Context.resource_control_context",

@@ -76,6 +76,14 @@ macro_rules! store_commands {
             KVPessimisticRollback: Client, Other, batch PessimisticRollback
                 => kv_pessimistic_rollback(PessimisticRollbackRequest)
                     -> PessimisticRollbackResponse;
+            KvReserve: Client, Other, batch Reserve
+                => kv_reserve(ReserveRequest) -> ReserveResponse;
+            KvAtomicCommit: Client, Other, batch AtomicCommit
+                => kv_atomic_commit(AtomicCommitRequest) -> AtomicCommitResponse;
+            KvStampLocks: Client, Other, batch StampLocks
+                => kv_stamp_locks(StampLocksRequest) -> StampLocksResponse;
+            KvLockScan: Client, Other, batch LockScan
+                => kv_lock_scan(LockScanRequest) -> LockScanResponse;
             KvFlush: Client, Other, batch Flush => kv_flush(FlushRequest) -> FlushResponse;
             KvBufferBatchGet: Client, LongRead, batch BufferBatchGet
                 => kv_buffer_batch_get(BufferBatchGetRequest) -> BufferBatchGetResponse;

@@ -4,6 +4,7 @@
 //! bound of a range is unbounded.
 
 mod changes;
+mod extension;
 mod finish;
 mod pessimistic_lock;
 mod prewrite;
@@ -17,6 +18,10 @@ use kiva_base::KeyError;
 
 pub use changes::{
     ChangePage, KeyVersion, RangeChange, RangeChanges, ScanChanges, VersionPosition,
+};
+pub use extension::{
+    AtomicCommit, AtomicOp, ExtensionReply, ExtensionRequest, LockScan, LockedPage, Reserve,
+    StampLocks,
 };
 pub use finish::{Cleanup, Commit, Heartbeat, ResolveLocks, Rollback, TxnDecision};
 pub use pessimistic_lock::{LockedKey, PessimisticLock, PessimisticRollback};

@@ -11,6 +11,7 @@
 //! | `read`, `prewrite`, `pessimistic_lock` | reads, prewrites and locks, with their replies |
 //! | `finish`, `status` | requests that end or check a transaction, with their replies |
 //! | `changes` | reads of committed changes, with their replies |
+//! | `extension` | requests that only Kiva's stores serve, with their replies |
 //! | `raw` | raw commands, with their replies |
 //! | `request` | any request or reply of a client, as a part of a batch stream |
 //! | `cluster`, `details`, `config`, `upgrade` | requests to the scheduler, and its replies |
@@ -25,6 +26,7 @@ mod cluster;
 mod config;
 mod details;
 mod error;
+mod extension;
 mod finish;
 mod invalid;
 mod pessimistic_lock;

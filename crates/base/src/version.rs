@@ -19,7 +19,7 @@ impl ClusterVersion {
     /// Last version whose binaries neither record nor report a version.
     pub const UNRECORDED: Self = Self(2);
     /// Version of this binary, and of a cluster that it creates.
-    pub const CURRENT: Self = Self(4);
+    pub const CURRENT: Self = Self(5);
 
     /// Reads the number of a message, where zero means that the sender is too old to have one.
     pub fn new(number: u32) -> Option<Self> {
@@ -71,6 +71,9 @@ pub enum Feature {
     RangeJournal,
     /// State of backups and restores in the scheduler's records instead of etcd's keys.
     ToolRecords,
+    /// Commands of stores for reservations, atomic operations and scans that skip locks. They write
+    /// no new format, but a transaction must find them on every leader.
+    TxnExtensions,
 }
 
 impl Feature {
@@ -88,6 +91,7 @@ impl Feature {
         Self::ValueSeparation,
         Self::RangeJournal,
         Self::ToolRecords,
+        Self::TxnExtensions,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -114,6 +118,7 @@ impl Feature {
             Self::ValueSeparation => (4, "value-separation"),
             Self::RangeJournal => (4, "range-journal"),
             Self::ToolRecords => (4, "tool-records"),
+            Self::TxnExtensions => (5, "txn-extensions"),
         };
         (ClusterVersion(since), name)
     }

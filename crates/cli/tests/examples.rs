@@ -44,6 +44,7 @@ Serializable: the second commit fails, 1 on call
 with retries: 1 on call
 ";
         assert_eq!(run(&playground, "on_call"), expected);
+        assert_eq!(run(&playground, "queue"), "20 jobs done, with a total of 210\n");
     }
 }
 

@@ -18,7 +18,13 @@ use kiva_client::{Client, KeyRange, Options, ReadFrom};
 async fn main() -> Result<(), Box<dyn Error>> {
     let scheduler = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".to_owned());
     let client = Client::connect([scheduler], Options::default()).await?;
+    let outcome = compare(&client).await;
+    // Releases the last locks, also after an error. Others would have to wait until they expire.
+    client.close().await;
+    outcome
+}
 
+async fn compare(client: &Client) -> Result<(), Box<dyn Error>> {
     let mut harvest = client.begin().await?;
     for (fruit, count) in [("apples", "3"), ("pears", "5"), ("plums", "2")] {
         harvest.put(format!("fruit/{fruit}"), count);

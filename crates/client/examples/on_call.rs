@@ -20,9 +20,15 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 async fn main() -> Outcome<()> {
     let scheduler = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".to_owned());
     let client = Client::connect([scheduler], Options::default()).await?;
+    let outcome = compare(&client).await;
+    // Releases the last locks, also after an error. Others would have to wait until they expire.
+    client.close().await;
+    outcome
+}
 
+async fn compare(client: &Client) -> Outcome<()> {
     for isolation in [IsolationLevel::Snapshot, IsolationLevel::Serializable] {
-        begin_shift(&client).await?;
+        begin_shift(client).await?;
         let mut ann = client.begin_with(isolation).await?;
         let mut bob = client.begin_with(isolation).await?;
         leave(&mut ann, DOCTORS[0]).await?;
@@ -34,7 +40,7 @@ async fn main() -> Outcome<()> {
     }
 
     // `run` repeats the transaction that has failed, which then finds that it has to stay.
-    begin_shift(&client).await?;
+    begin_shift(client).await?;
     let mut requests = tokio::task::JoinSet::new();
     for doctor in DOCTORS {
         let client = client.clone();

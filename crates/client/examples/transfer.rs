@@ -22,7 +22,13 @@ const TRANSFERS: u64 = 5;
 async fn main() -> Result<(), Box<dyn Error>> {
     let scheduler = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".to_owned());
     let client = Client::connect([scheduler], Options::default()).await?;
+    let outcome = transfer_all(&client).await;
+    // Releases the last locks, also after an error. Others would have to wait until they expire.
+    client.close().await;
+    outcome
+}
 
+async fn transfer_all(client: &Client) -> Result<(), Box<dyn Error>> {
     let mut opening = client.begin().await?;
     opening.put("account/ann", "100");
     opening.put("account/bob", "100");
@@ -30,7 +36,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let work = (0..CLIENTS).map(async |_| {
         for _ in 0..TRANSFERS {
-            transfer(&client, "account/ann", "account/bob", 1).await?;
+            transfer(client, "account/ann", "account/bob", 1).await?;
         }
         Ok::<_, Box<dyn Error>>(())
     });

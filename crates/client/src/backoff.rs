@@ -142,12 +142,10 @@ impl Backoff {
         longest: Duration,
         jitter: &Jitter,
     ) -> Duration {
-        // Sixteen doublings exceed the longest sleep.
-        let full = first.saturating_mul(1 << self.sleeps.min(16)).min(longest);
+        let delay = jitter.exponential_delay(first, longest, self.sleeps);
         self.sleeps += 1;
         self.hints = 0;
-        let half = full / 2;
-        half + jitter.below(full - half)
+        delay
     }
 }
 
@@ -169,6 +167,19 @@ impl Jitter {
     /// Returns a random index below `count`; zero if `count` is zero.
     pub(crate) fn index_below(&self, count: usize) -> usize {
         (self.next() % count.max(1) as u64) as usize
+    }
+
+    /// Returns the sleep that follows so many earlier ones.
+    pub(crate) fn exponential_delay(
+        &self,
+        first: Duration,
+        longest: Duration,
+        sleeps: u32,
+    ) -> Duration {
+        // Sixteen doublings exceed the longest sleep.
+        let full = first.saturating_mul(1 << sleeps.min(16)).min(longest);
+        let half = full / 2;
+        half + self.below(full - half)
     }
 
     /// Returns a random duration below `limit`; zero if `limit` is zero.

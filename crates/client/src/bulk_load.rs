@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use kiva_api::store::MutationOp;
-use kiva_base::Timestamp;
 use kiva_base::clock::BoxFuture;
 
-use crate::committer::Committer;
+use crate::committer::{Began, Committer};
 use crate::error::CommitError;
 use crate::limits::REGION_CONCURRENCY;
 use crate::multi_region::{RegionBatch, group_by_region};
@@ -41,16 +40,9 @@ impl Client {
 
     async fn commit_batch(&self, batch: RegionBatch<PendingWrite>) -> Result<(), CommitError> {
         let core = &self.core;
-        let committer = Committer {
-            reads: None,
-            core: core.clone(),
-            began: core.clock.now(),
-            start_ts: core.timestamp(&mut core.retry_state(core.timeout)).await?,
-            timeout: core.timeout,
-            primary: None,
-            for_update_ts: Timestamp::ZERO,
-            modes: core.commit_modes,
-        };
+        let began = Began::now(core);
+        let start_ts = core.timestamp(&mut core.retry_state(core.timeout)).await?;
+        let committer = Committer::new(core, start_ts, began, core.timeout);
         // There are some if the region has split, and the process may exit next.
         if let Some(secondaries) =
             committer.commit(batch.items).await?.and_then(|it| it.secondaries)

@@ -40,6 +40,10 @@
 //! never end. In 1PC the store validates, and falls back to two phases when in doubt. Async commit
 //! has no moment at which they could be validated.
 //!
+//! **Atomic operations** are evaluated by the store if one request has all keys (module `atomic`).
+//! Otherwise the transaction has locked their keys and evaluated them itself. Values that hold the
+//! commit timestamp then need two phases, and are set before the primary is committed.
+//!
 //! # Outcomes
 //!
 //! After "not committed" the transaction never appears, even if its requests are still in the
@@ -67,6 +71,7 @@
 //!   afterwards. Transactions with such keys use two-phase commit.
 //! - The locks of a transaction with unknown outcome stay: the primary decides about them.
 
+mod atomic;
 mod cleanup;
 mod prewrite;
 
@@ -79,7 +84,8 @@ use bytes::Bytes;
 use futures_util::{FutureExt, select_biased};
 use kiva_api::store::{Commit, CommitMode, KvReply, KvRequest, MutationOp};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Key, KeyError, Moment, Timestamp};
+use kiva_base::error::ConflictReason;
+use kiva_base::{Key, KeyError, Timestamp};
 
 use crate::backoff::BackoffKind;
 use crate::error::{CommitError, RetryCause};
@@ -93,11 +99,12 @@ use crate::read_set::ReadSet;
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
 };
+use crate::resolver::Rivalry;
 use crate::rollback::RollbackKeys;
 use crate::rpc::CallError;
 use crate::snapshot::Snapshot;
 use cleanup::CommitSecondaries;
-pub(crate) use cleanup::{lock_ttl_ms, send_heartbeat};
+pub(crate) use cleanup::{Began, lock_ttl_ms, send_heartbeat};
 pub(crate) use prewrite::Prewriter;
 
 /// Result of a committed transaction.
@@ -111,10 +118,10 @@ pub struct Committed {
 }
 
 /// State of one transaction during its commit.
-pub(crate) struct Committer {
+pub(crate) struct Committer<'r> {
     pub(crate) core: Arc<ClientCore>,
     pub(crate) start_ts: Timestamp,
-    pub(crate) began: Moment,
+    pub(crate) began: Began,
     pub(crate) timeout: Duration,
     /// Primary key, if a pessimistic lock has chosen one; otherwise the first written key becomes
     /// the primary.
@@ -124,7 +131,11 @@ pub(crate) struct Committer {
     /// Commit protocols the transaction may use.
     pub(crate) modes: CommitModes,
     /// Reads to validate.
-    pub(crate) reads: Option<ReadSet>,
+    pub(crate) reads: Option<&'r ReadSet>,
+    /// Keys in wire form and in order, whose value becomes the commit timestamp.
+    pub(crate) stamped: Vec<Bytes>,
+    /// Timestamp that was fetched after the commit was requested, which saves fetching another.
+    pub(crate) fresh_ts: Option<Timestamp>,
 }
 
 /// Keys to commit after the prewrite.
@@ -149,7 +160,28 @@ impl CommitFailure {
     }
 }
 
-impl Committer {
+impl Committer<'_> {
+    /// Returns the committer of an optimistic transaction without reads to validate.
+    pub(crate) fn new(
+        core: &Arc<ClientCore>,
+        start_ts: Timestamp,
+        began: Began,
+        timeout: Duration,
+    ) -> Self {
+        Self {
+            core: core.clone(),
+            start_ts,
+            began,
+            timeout,
+            primary: None,
+            for_update_ts: Timestamp::ZERO,
+            modes: core.commit_modes,
+            reads: None,
+            stamped: Vec::new(),
+            fresh_ts: None,
+        }
+    }
+
     /// Commits mutations of distinct keys, at least one. Returns `None` if all of them are only
     /// checks.
     pub(crate) async fn commit(
@@ -182,9 +214,29 @@ impl Committer {
         };
         // The locks stay if the transaction may be committed: the primary decides about them.
         if has_locks && !error.is_unknown() {
-            self.core.spawn.spawn(self.roll_back(keys));
+            self.core.spawn_cleanup(self.roll_back(keys));
         }
-        Err(error)
+        Err(match error {
+            // The prewrite has given way to the owner of this lock.
+            CommitError::Refused(KeyError::Locked(lock)) => {
+                let reason = ConflictReason::Optimistic;
+                CommitError::conflict(self.start_ts, lock.key, lock.start_ts, reason)
+            }
+            error => error,
+        })
+    }
+
+    /// Returns a timestamp above all that any client had received when the commit was requested.
+    async fn min_commit_ts(&self, retry: &mut RetryState) -> Result<Timestamp, ClientRequestError> {
+        match self.fresh_ts {
+            Some(fresh_ts) => Ok(fresh_ts),
+            None => self.core.timestamp(retry).await,
+        }
+    }
+
+    /// Returns true if the commit has work to do at its timestamp, which each push would repeat.
+    fn is_unpushable(&self) -> bool {
+        self.reads.is_some() || !self.stamped.is_empty()
     }
 
     /// Commits the primary of a transaction whose keys are all locked. The caller commits the
@@ -209,15 +261,27 @@ impl Committer {
         // checked before the commit.
         let has_checks =
             mutations.iter().any(|mutation| mutation.change == MutationOp::CheckNotExists);
-        let mut modes = self.modes;
+        let mut modes = if self.stamped.is_empty() { self.modes } else { CommitModes::TWO_PHASES };
+        let rivalry = if self.is_unpushable() {
+            Some(Rivalry::serializable(self.start_ts))
+        } else {
+            self.primary.as_ref().map(|_| Rivalry::pessimistic(self.start_ts))
+        };
+        retry.rivalry = rivalry;
         if let Some(reads) = &self.reads {
             retry.one_phase_reads = reads.wire_ranges(&self.core.txn).map(Arc::from);
             modes.one_phase &= retry.one_phase_reads.is_some() && self.for_update_ts.is_zero();
             modes.async_commit = false;
         }
-        let batches = group_by_region(&self.core, &self.core.txn, mutations, retry)
+        let mut batches = group_by_region(&self.core, &self.core.txn, mutations, retry)
             .await
             .map_err(without_locks)?;
+        // A single request holds no locks while it waits, so it is part of no deadlock.
+        if rivalry.is_none() && batches.len() > 1 {
+            for batch in &mut batches {
+                batch.retry.rivalry = Some(Rivalry::optimistic(self.start_ts));
+            }
+        }
         let keys = |batches: &[RegionBatch<PendingWrite>]| -> Vec<Bytes> {
             let items = batches.iter().flat_map(|batch| &batch.items);
             items
@@ -239,9 +303,10 @@ impl Committer {
             for_update_ts: self.for_update_ts,
             txn_size: size,
             mode,
+            rivalry,
             min_commit_ts: if commits_by_prewrite {
-                self.core.timestamp(retry).await.map_err(without_locks)?
-            } else if self.reads.is_some() {
+                self.min_commit_ts(retry).await.map_err(without_locks)?
+            } else if self.is_unpushable() {
                 Timestamp::ZERO
             } else {
                 // Above everything written to the keys before they were locked. Not zero, so that a
@@ -319,7 +384,7 @@ impl Committer {
             return Ok(committed);
         };
         if let Some(secondaries) = committed.secondaries {
-            self.core.spawn.spawn(secondaries);
+            self.core.spawn_cleanup(secondaries);
         }
         Err(CommitError::Undetermined { start_ts: self.start_ts, last: retry_cause(&failure) })
     }
@@ -331,7 +396,7 @@ impl Committer {
         operation: impl Future<Output = Result<T, CommitFailure>>,
     ) -> Result<T, CommitFailure> {
         let is_short = prewriter.txn_size == 1 || prewriter.mode == CommitMode::OnePhase;
-        if is_short && self.reads.is_none() {
+        if is_short && !self.is_unpushable() {
             return operation.await;
         }
         let mut operation = pin!(operation.fuse());
@@ -381,15 +446,14 @@ impl Committer {
             Ok(commit_ts) => commit_ts,
             Err(failure) => return Err(stopped(retry, failure)),
         };
-        let mut validated_at = Timestamp::ZERO;
+        let mut prepared_at = Timestamp::ZERO;
         loop {
-            if let Some(reads) = self.reads.as_ref().filter(|_| validated_at != commit_ts) {
+            if self.is_unpushable() && prepared_at != commit_ts {
                 let left = retry.backoff.remaining(core.clock.now());
-                let at = Snapshot::new(core.clone(), commit_ts).with_timeout(left);
-                if let Err(error) = Box::pin(reads.validate(at, self.start_ts)).await {
+                if let Err(error) = Box::pin(self.prepare_commit(commit_ts, left)).await {
                     return Err(undetermined(retry, error.clone(), into_retry_cause(error)));
                 }
-                validated_at = commit_ts;
+                prepared_at = commit_ts;
                 retry.backoff.renew(core.clock.now());
             }
             let route = match core.route(RouteLookup::Key(&boundary), retry).await {
@@ -452,6 +516,19 @@ impl Committer {
                 }
             }
         }
+    }
+
+    /// Validates the reads at the commit timestamp, and sets the values that hold it.
+    async fn prepare_commit(
+        &self,
+        commit_ts: Timestamp,
+        timeout: Duration,
+    ) -> Result<(), CommitError> {
+        if let Some(reads) = self.reads {
+            let at = Snapshot::new(self.core.clone(), commit_ts).with_timeout(timeout);
+            reads.validate(at, self.start_ts).await?;
+        }
+        self.stamp_locks(commit_ts).await
     }
 
     /// Returns a future that commits the secondaries of a committed transaction.

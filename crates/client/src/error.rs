@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use kiva_base::codec::DecodeError;
-use kiva_base::error::{Deadlock, LockInfo};
-use kiva_base::{KeyError, RegionError, Timestamp};
+use kiva_base::error::{ConflictReason, Deadlock, LockInfo};
+use kiva_base::{Key, KeyError, RegionError, Timestamp};
 
 use crate::rpc::{CallError, SchedulerCallError};
 
@@ -208,7 +208,7 @@ pub enum CommitError {
     Conflict(KeyError),
     /// Inserted key that already exists. Not committed.
     #[error("an inserted key already exists")]
-    AlreadyExists(kiva_base::Key),
+    AlreadyExists(Key),
     /// Rolled back by another client after the locks had expired. Not committed: restart the
     /// transaction.
     #[error("rolled back by another client, restart the transaction: {0}")]
@@ -232,9 +232,9 @@ pub enum CommitError {
     /// Refused by the scheduler. Not committed.
     #[error(transparent)]
     Scheduler(SchedulerError),
-    /// Commit without an answer: the transaction may be committed or not. A read of any of its keys
-    /// resolves it once its locks have expired.
-    #[error("the outcome of transaction {start_ts} is unknown: {last}; read its keys")]
+    /// Commit without an answer: the transaction may be committed or not.
+    /// [`Client::settle`](crate::Client::settle) decides it.
+    #[error("the outcome of transaction {start_ts} is unknown: {last}; settle it to find out")]
     Undetermined {
         /// Start timestamp of the transaction.
         start_ts: Timestamp,
@@ -250,6 +250,46 @@ impl CommitError {
     /// True if the transaction may be committed.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Undetermined { .. })
+    }
+
+    /// True if the transaction has lost to another one, and should start again at once.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict(_) | Self::RolledBack(_) | Self::Deadlock(_))
+    }
+
+    /// True if a read with [`LockWait::NoWait`](crate::LockWait::NoWait) has met a lock.
+    pub fn is_locked(&self) -> bool {
+        matches!(self, Self::Refused(KeyError::Locked(_)))
+    }
+
+    /// Returns the conflict of a transaction with a key, or with the lock of another transaction.
+    pub(crate) fn conflict(
+        start_ts: Timestamp,
+        key: Key,
+        rival: Timestamp,
+        reason: ConflictReason,
+    ) -> Self {
+        Self::Conflict(KeyError::Conflict {
+            start_ts,
+            conflict_start_ts: rival,
+            conflict_commit_ts: Timestamp::ZERO,
+            key,
+            primary: Key::default(),
+            reason,
+        })
+    }
+
+    /// Converts the error of a read that precedes the commit.
+    pub(crate) fn from_read(error: TxnReadError) -> Self {
+        match error {
+            TxnReadError::Refused(error) => Self::Refused(error),
+            TxnReadError::TooOld { as_of } => Self::RolledBack(KeyError::TooOld { as_of }),
+            TxnReadError::Region(error) => Self::Region(error),
+            TxnReadError::Unserved(name) => Self::Unserved(name),
+            TxnReadError::GaveUp(error) => Self::GaveUp(error),
+            TxnReadError::Scheduler(error) => Self::Scheduler(error),
+            TxnReadError::Malformed(error) => Self::Malformed(error),
+        }
     }
 
     /// True if a new transaction with the same work may succeed.
@@ -330,7 +370,7 @@ pub struct AlreadyWritten;
 
 fn conflict_cause(error: &KeyError) -> &dyn std::fmt::Display {
     match error {
-        KeyError::Conflict { reason: kiva_base::error::ConflictReason::RcCheckTs, .. } => {
+        KeyError::Conflict { reason: ConflictReason::RcCheckTs, .. } => {
             &"a key or range that it has read has changed, or is being changed"
         }
         other => other,

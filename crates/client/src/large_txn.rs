@@ -36,10 +36,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::MutationOp;
-use kiva_base::{Key, Moment, Timestamp};
+use kiva_base::{Key, Timestamp};
 use tracing::instrument;
 
-use crate::committer::Committer;
+use crate::committer::{Began, Committer};
 use crate::error::{AlreadyWritten, CommitError, TxnReadError};
 use crate::limits::FLUSH_SIZE;
 use crate::options::ReadFrom;
@@ -72,7 +72,7 @@ use write_buffer::WriteBuffer;
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct LargeTransaction {
     snapshot: Snapshot,
-    began: Moment,
+    began: Began,
     flush_size: usize,
     buffer: WriteBuffer,
     flusher: Flusher,
@@ -81,7 +81,7 @@ pub struct LargeTransaction {
 impl LargeTransaction {
     pub(crate) fn new(snapshot: Snapshot) -> Self {
         let core = snapshot.core().clone();
-        let began = core.clock.now();
+        let began = Began::now(&core);
         let flusher = Flusher::new(core, snapshot.version(), began);
         Self { snapshot, began, flush_size: FLUSH_SIZE, buffer: WriteBuffer::default(), flusher }
     }
@@ -214,16 +214,7 @@ impl LargeTransaction {
     #[instrument(level = "debug", skip_all, fields(start_ts = %self.start_ts()))]
     pub async fn commit(mut self) -> Result<Option<Timestamp>, CommitError> {
         let core = self.snapshot.core().clone();
-        let committer = Committer {
-            reads: None,
-            core: core.clone(),
-            start_ts: self.start_ts(),
-            began: self.began,
-            timeout: self.snapshot.timeout(),
-            primary: None,
-            for_update_ts: Timestamp::ZERO,
-            modes: core.commit_modes,
-        };
+        let committer = Committer::new(&core, self.start_ts(), self.began, self.snapshot.timeout());
         let rest = self.buffer.take_all();
         let Some(primary) = self.flusher.primary().cloned() else {
             if rest.is_empty() {
@@ -237,7 +228,7 @@ impl LargeTransaction {
             let committed = committer.commit(rest.into_iter().map(mutation).collect()).await?;
             return Ok(committed.map(|committed| {
                 if let Some(secondaries) = committed.secondaries {
-                    core.spawn.spawn(secondaries);
+                    core.spawn_cleanup(secondaries);
                 }
                 committed.commit_ts
             }));

@@ -35,6 +35,7 @@
 //! |---|---|
 //! | `transfer` | transactions with a retry after write conflicts |
 //! | `on_call` | write skew, and its cure by serializable transactions |
+//! | `queue` | workers that skip locked jobs, and an atomic counter |
 //! | `moments` | snapshots at two timestamps, scanned on any replica |
 //! | `claim` | raw keys with a TTL, and compare-and-swap |
 //!
@@ -62,6 +63,7 @@
 //!     Err(error) if error.is_unknown() => println!("may be committed: {error}"),
 //!     Err(error) => println!("not committed: {error}"),
 //! }
+//! client.close().await;
 //! # Ok(())
 //! # }
 //! ```
@@ -70,9 +72,12 @@ pub mod transaction;
 
 pub mod large_txn;
 
+mod atomic_writes;
 mod own_writes;
+mod priority;
 mod read_set;
 mod run;
+mod settle;
 
 mod bulk_load;
 
@@ -90,12 +95,14 @@ mod multi_region;
 mod pessimistic_locks;
 mod rollback;
 mod scan;
+mod scan_stream;
 
 mod region_request;
 
 pub mod consistency_check;
 
 mod backoff;
+mod cleanups;
 mod region_cache;
 mod resolved_txns;
 mod tso;
@@ -137,14 +144,17 @@ pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use kiva_base::{Key, KeyRange, Timestamp};
 pub use kiva_net::{TlsCredentials, TlsFileError, TlsFiles};
 pub use large_txn::LargeTransaction;
-pub use options::{CommitModes, IsolationLevel, Options, ReadFrom, Wire};
+pub use options::{CommitModes, IsolationLevel, LockWait, Options, ReadFrom, Wire};
+pub use priority::Priority;
 pub use raw::{Checksum, KvPair, Raw, Swap, Ttl};
 pub use raw_snapshot::{ExpiringPair, RawSnapshot, RawSnapshotError};
 pub use run::RunError;
+pub use scan_stream::ScanStream;
 pub use scheduler::SchedulerClient;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
 
+use self::cleanups::Cleanups;
 use self::region_request::ClientCore;
 use grpc::probe::no_scheduler_found;
 use rpc::SchedulerCallError;
@@ -228,6 +238,14 @@ impl Client {
     /// Under API version 2 it asks the scheduler for the id of the keyspace; otherwise it sends no
     /// request.
     pub async fn with_ports(ports: Ports, options: Options) -> Result<Self, ConnectError> {
+        Self::with_cleanups(ports, options, Cleanups::default()).await
+    }
+
+    async fn with_cleanups(
+        ports: Ports,
+        options: Options,
+        cleanups: Cleanups,
+    ) -> Result<Self, ConnectError> {
         let mut core = ClientCore::new(ports.clone(), &options, 0);
         if options.api_version == ApiVersion::V2 {
             let mut retry = core.retry_state(options.timeout);
@@ -238,6 +256,7 @@ impl Client {
                 .map_err(SchedulerError::from)?;
             core = ClientCore::new(ports, &options, id);
         }
+        core.cleanups = cleanups;
         Ok(Self { core: Arc::new(core) })
     }
 
@@ -262,7 +281,16 @@ impl Client {
             commit_modes: core.commit_modes,
             ..Options::default()
         };
-        Self::with_ports(ports, options).await
+        Self::with_cleanups(ports, options, core.cleanups.clone()).await
+    }
+
+    /// Waits until the transactions that have ended are rid of their locks, which happens in the
+    /// background. A program awaits this last; otherwise others wait for these locks to expire.
+    ///
+    /// It covers all clones of the client, which stay usable. If the cluster does not answer, it
+    /// returns after the client's timeout.
+    pub async fn close(&self) {
+        self.core.cleanups.wait().await;
     }
 
     /// Returns a handle for reads and writes without transactions.
@@ -287,6 +315,24 @@ impl Client {
     /// timestamp, so with an old one the locks are expired from the beginning.
     pub fn begin_at(&self, start_ts: Timestamp) -> Transaction {
         Transaction::new(self.snapshot(start_ts), IsolationLevel::Snapshot)
+    }
+
+    /// Takes over a transaction that has read elsewhere at `start_ts`, to add its writes and its
+    /// [reads](Transaction::add_read_range) and to commit it. The commit counts as requested now.
+    /// Only one process may commit a transaction, and only once.
+    pub async fn resume(
+        &self,
+        start_ts: Timestamp,
+        isolation: IsolationLevel,
+    ) -> Result<Transaction, SchedulerError> {
+        let now = self.timestamp().await?;
+        if start_ts.is_zero() || start_ts >= now {
+            let reason = format!("no transaction has begun at timestamp {start_ts}");
+            return Err(SchedulerError::Refused(reason));
+        }
+        let mut txn = Transaction::new(self.snapshot(start_ts), isolation);
+        txn.commit_after(now);
+        Ok(txn)
     }
 
     /// Begins a transaction whose writes need not fit into memory, see [`large_txn`].

@@ -89,6 +89,29 @@ pub const LOCK_TTL: Duration = Duration::from_secs(3);
 pub const LARGE_LOCK_TTL: Duration = Duration::from_secs(20);
 /// Interval of heartbeats for the primary lock, three within its TTL.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait of a commit for a transaction that may be waiting for it in turn. A rival that
+/// gives way does so within a few round trips.
+pub(crate) const RIVAL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same for an optimistic commit that meets a pessimistic lock. It gains little by waiting: the
+/// owner mostly writes the key, which is a conflict.
+pub(crate) const OPTIMISTIC_WAIT_MAX: Duration = Duration::from_millis(20);
+/// Time for which a lock that has changed hands counts as a sign of progress: within the wait of
+/// one request, so that no change counts twice.
+pub(crate) const LOCK_HANDOVER_RECENT: Duration = Duration::from_millis(900);
+/// Shortest reservation after a conflict. It has to outlast an attempt on a busy machine, and a
+/// client that crashes delays its rivals by as much.
+pub(crate) const RESERVATION_MIN: Duration = Duration::from_millis(500);
+/// Most regions whose stores get a reservation. No attempt reads more before it ends.
+pub(crate) const RESERVED_REGIONS_MAX: usize = 256;
+/// Number of conflicts from which a reservation covers the whole ranges of limited scans. One loss
+/// under a reservation is normal, to a writer that had started before it.
+pub(crate) const LOSSES_BEFORE_WIDENING: u32 = 3;
+/// Number of read pairs from which a serializable transaction validates them before it locks as
+/// well. A validation then takes milliseconds, in which the locks would block readers.
+pub(crate) const EARLY_VALIDATION_PAIRS: usize = 4_096;
+/// Pairs in the first page of a scan stream. Pages grow from there, so a stream that is left early
+/// has read little, and conflicts with little.
+pub(crate) const STREAM_PAGE_MIN: usize = 64;
 /// Number of bytes that a large transaction buffers before a flush: 128 batch requests, 16 of them
 /// in parallel. The client holds two such buffers in memory, one being filled and one being
 /// flushed.

@@ -134,3 +134,16 @@ impl CommitModes {
         }
     }
 }
+
+/// Reaction of a locking read to a key that another transaction has locked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub enum LockWait {
+    /// Waits for the lock. Older transactions get it first.
+    #[default]
+    Wait,
+    /// Fails at once; see [`CommitError::is_locked`](crate::CommitError::is_locked).
+    NoWait,
+    /// Leaves the key out, as the workers of a queue do.
+    SkipLocked,
+}

@@ -1,13 +1,16 @@
-//! Combines several writes of one transaction to the same key into one mutation.
+//! Combines several writes of one transaction to the same key into one mutation, and merges them
+//! into its scans.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use kiva_api::store::{Mutation, MutationOp, PessimisticAction, Prewrite};
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{Key, KeyRange, Order, Timestamp};
 
-use crate::error::AlreadyWritten;
+use crate::atomic_writes::AtomicWrites;
+use crate::error::{AlreadyWritten, TxnReadError};
+use crate::raw::KvPair;
 
 /// Write of a transaction that waits for its prewrite.
 #[derive(Debug, Clone)]
@@ -92,10 +95,10 @@ pub(crate) fn visible_value(change: &MutationOp) -> Option<Option<&Bytes>> {
 }
 
 /// Returns the mutations of a key range, in key order.
-pub(crate) fn in_range<'c>(
-    changes: &'c BTreeMap<Key, MutationOp>,
+pub(crate) fn in_range<'c, T>(
+    changes: &'c BTreeMap<Key, T>,
     range: &KeyRange,
-) -> impl Iterator<Item = (&'c Key, &'c MutationOp)> {
+) -> impl Iterator<Item = (&'c Key, &'c T)> + use<'c, T> {
     // `BTreeMap::range` panics on bounds in reverse order.
     let bounds = (!range.is_empty()).then(|| {
         let upper = if range.end().is_empty() {
@@ -106,4 +109,55 @@ pub(crate) fn in_range<'c>(
         (Bound::Included(Key(range.start().clone())), upper)
     });
     bounds.into_iter().flat_map(|bounds| changes.range(bounds))
+}
+
+/// Writes of a transaction within the range of a scan.
+#[derive(Default)]
+pub(crate) struct OwnRange {
+    /// Values that replace the stored ones; `None` for absent keys.
+    pub(crate) values: BTreeMap<Key, Option<Bytes>>,
+    /// Operations on top of either.
+    pub(crate) atomics: AtomicWrites,
+}
+
+impl OwnRange {
+    /// Returns the number of stored pairs that deletions may hide.
+    pub(crate) fn deletions(&self) -> usize {
+        self.values.values().filter(|value| value.is_none()).count()
+    }
+
+    /// Merges the writes within `range` into its stored pairs, and returns the first `limit`. If
+    /// `stored` ends early, at least `limit` of its pairs must remain.
+    pub(crate) fn merge(
+        &self,
+        range: &KeyRange,
+        mut stored: Vec<KvPair>,
+        limit: usize,
+        order: Order,
+    ) -> Result<Vec<KvPair>, TxnReadError> {
+        if self.values.is_empty() && self.atomics.is_empty() {
+            stored.truncate(limit);
+            return Ok(stored);
+        }
+        let mut merged =
+            BTreeMap::from_iter(stored.into_iter().map(|pair| (pair.key, Some(pair.value))));
+        for (key, value) in in_range(&self.values, range) {
+            match value {
+                Some(_) => merged.insert(key.clone(), value.clone()),
+                None => merged.remove(key),
+            };
+        }
+        // An operation gives an absent key a value.
+        for key in self.atomics.keys_in(range) {
+            merged.entry(key.clone()).or_default();
+        }
+        let pair = |(key, value): (Key, Option<Bytes>)| {
+            let value = self.atomics.apply(&key, value).map_err(TxnReadError::Refused)?;
+            Ok(KvPair { key, value: value.unwrap_or_default() })
+        };
+        match order {
+            Order::Forward => merged.into_iter().take(limit).map(pair).collect(),
+            Order::Reverse => merged.into_iter().rev().take(limit).map(pair).collect(),
+        }
+    }
 }

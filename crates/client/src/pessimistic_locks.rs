@@ -17,30 +17,37 @@
 //! Keys are locked in key order. So transactions that lock all their keys by one call do not
 //! deadlock.
 
+mod scan;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{KvReply, KvRequest, LockedKey, MutationOp, PessimisticLock};
-use kiva_base::{Key, KeyError, Moment, RegionError, Timestamp};
+use kiva_base::error::LockInfo;
+use kiva_base::{Key, KeyError, RegionError, Timestamp};
 
 use crate::backoff::BackoffKind;
-use crate::committer::{lock_ttl_ms, send_heartbeat};
+use crate::committer::{Began, lock_ttl_ms, send_heartbeat};
 use crate::error::{CommitError, RetryCause};
-use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, HEARTBEAT_INTERVAL, LOCK_TTL};
+use crate::limits::{
+    BATCH_KEYS_MAX, BATCH_SIZE_MAX, HEARTBEAT_INTERVAL, LOCK_HANDOVER_RECENT, LOCK_TTL,
+};
+use crate::options::LockWait;
 use crate::region_cache::Route;
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
 };
-use crate::resolver::resolve_or_wait;
+use crate::resolver::{resolve_locks, resolve_or_wait};
 use crate::rollback::RollbackKeys;
+pub(crate) use scan::LockingScan;
 
 /// Pessimistic locks of one transaction.
 pub(crate) struct PessimisticLocks {
     core: Arc<ClientCore>,
     start_ts: Timestamp,
-    began: Moment,
+    began: Began,
     /// Primary key in wire form, after the first lock.
     primary: Option<Bytes>,
     /// Values of the locked keys.
@@ -51,10 +58,19 @@ pub(crate) struct PessimisticLocks {
     for_update_ts: Timestamp,
     /// Token that keeps the heartbeat task running.
     heartbeat_guard: Arc<()>,
+    /// Error after which the transaction has to start again, whatever its caller makes of it.
+    deadlock: Option<CommitError>,
+}
+
+/// Next step after a refused lock request for a single key.
+#[derive(PartialEq, Eq)]
+enum AfterRefusal {
+    Retry,
+    Skip,
 }
 
 impl PessimisticLocks {
-    pub(crate) fn new(core: Arc<ClientCore>, start_ts: Timestamp, began: Moment) -> Self {
+    pub(crate) fn new(core: Arc<ClientCore>, start_ts: Timestamp, began: Began) -> Self {
         Self {
             core,
             start_ts,
@@ -64,6 +80,7 @@ impl PessimisticLocks {
             maybe_locked: BTreeSet::new(),
             for_update_ts: start_ts,
             heartbeat_guard: Arc::default(),
+            deadlock: None,
         }
     }
 
@@ -81,11 +98,22 @@ impl PessimisticLocks {
         self.values.get(key)
     }
 
+    /// Returns the deadlock that has ended a request for a lock, if any.
+    pub(crate) fn deadlock(&self) -> Option<&CommitError> {
+        self.deadlock.as_ref()
+    }
+
+    /// Returns the keys that were requested but not granted.
+    pub(crate) fn refused_keys(&self) -> impl Iterator<Item = &Key> {
+        self.maybe_locked.iter()
+    }
+
     /// Locks keys and stores their [values](Self::value_of). Adds each key to `writes` as soon as
     /// it is locked, so a failed or cancelled call may leave some keys locked.
     pub(crate) async fn lock(
         &mut self,
         keys: &[Key],
+        wait: LockWait,
         writes: &mut BTreeMap<Key, MutationOp>,
         timeout: Duration,
     ) -> Result<(), CommitError> {
@@ -102,7 +130,7 @@ impl PessimisticLocks {
             let boundary = core.txn.boundary(&core.txn.wire(first));
             let route = core.route(RouteLookup::Key(&boundary), &mut retry).await?;
             let count = remaining.len().min(at_once).min(self.keys_per_request(&route, &remaining));
-            let command = self.command(&remaining[..count]);
+            let command = self.command(&remaining[..count], wait);
             let locked = match core.call_once(&route, &core.txn, &command, &mut retry).await {
                 Ok(KvReply::PessimisticLock(locked)) => locked,
                 Ok(_) => return Err(unexpected_reply().into()),
@@ -135,7 +163,16 @@ impl PessimisticLocks {
                 }
                 Ok(_) => return Err(unexpected_reply().into()),
                 Err(KeyError::Locked(_) | KeyError::Conflict { .. }) if count > 1 => at_once = 1,
-                Err(error) => self.handle_lock_error(error, &mut retry).await?,
+                Err(error) => {
+                    if self.handle_lock_error(error, wait, &mut retry).await? == AfterRefusal::Skip
+                    {
+                        let skipped = remaining.remove(0);
+                        if !retry.is_lost {
+                            self.maybe_locked.remove(&skipped);
+                        }
+                        retry.backoff.reset(core.clock.now());
+                    }
+                }
             }
         }
         Ok(())
@@ -152,12 +189,16 @@ impl PessimisticLocks {
         1 + keys.iter().skip(1).take_while(follows).count()
     }
 
-    fn command(&self, keys: &[Key]) -> KvRequest {
+    fn command(&self, keys: &[Key], wait: LockWait) -> KvRequest {
         let keys: Vec<Key> = keys.iter().map(|key| Key(self.core.txn.wire(key))).collect();
         KvRequest::PessimisticLock(PessimisticLock {
             primary: self.primary.clone().map_or_else(|| keys[0].clone(), Key),
             start_ts: self.start_ts,
             ttl_ms: lock_ttl_ms(&self.core, self.began, LOCK_TTL),
+            // A store waits only for forced requests.
+            is_forced: keys.len() == 1 && wait == LockWait::Wait,
+            // The prewrite decides whether readers may push the transaction.
+            min_commit_ts: Timestamp::ZERO,
             ..PessimisticLock::for_update(keys, self.for_update_ts)
         })
     }
@@ -182,22 +223,48 @@ impl PessimisticLocks {
     async fn handle_lock_error(
         &mut self,
         error: KeyError,
+        wait: LockWait,
         retry: &mut RetryState,
-    ) -> Result<(), CommitError> {
+    ) -> Result<AfterRefusal, CommitError> {
+        let core = &self.core;
         match error {
+            KeyError::Locked(lock) if wait != LockWait::Wait => {
+                let locks = vec![(*lock).clone()];
+                if resolve_locks(core, locks, Timestamp::ZERO, retry).await?.alive.is_empty() {
+                    core.back_off(BackoffKind::Progress, RetryCause::Locked(lock), retry).await?;
+                } else if wait == LockWait::SkipLocked {
+                    return Ok(AfterRefusal::Skip);
+                } else {
+                    return Err(CommitError::Refused(KeyError::Locked(lock)));
+                }
+            }
+            // Without a pause, in which younger waiters would get the lock.
+            KeyError::Locked(lock) if self.has_queue_moved(&lock) => {
+                retry.backoff.reset(core.clock.now());
+            }
             KeyError::Locked(lock) => {
-                resolve_or_wait(&self.core, vec![*lock], Timestamp::ZERO, retry).await?;
+                resolve_or_wait(core, vec![*lock], Timestamp::ZERO, retry).await?;
             }
-            // Sent by stores that cannot lock the latest version directly.
+            // Sent for a request that is not forced, and by stores that cannot lock the latest
+            // version directly.
             error @ KeyError::Conflict { .. } => {
-                self.for_update_ts = self.core.timestamp(retry).await?;
+                self.for_update_ts = self.for_update_ts.max(core.timestamp(retry).await?);
                 let cause = RetryCause::Refused(Box::new(error));
-                self.core.back_off(BackoffKind::Progress, cause, retry).await?;
+                core.back_off(BackoffKind::Progress, cause, retry).await?;
             }
-            KeyError::Deadlock(deadlock) => return Err(CommitError::Deadlock(deadlock)),
+            KeyError::Deadlock(deadlock) => {
+                return Err(self.deadlock.insert(CommitError::Deadlock(deadlock)).clone());
+            }
             error => return Err(CommitError::Refused(error)),
         }
-        Ok(())
+        Ok(AfterRefusal::Retry)
+    }
+
+    /// Returns true if the lock has gone to an older transaction during the last wait. There are
+    /// only so many of them, so that is progress.
+    fn has_queue_moved(&self, lock: &LockInfo) -> bool {
+        let since = Duration::from_millis(lock.ms_since_last_update);
+        lock.start_ts < self.start_ts && !since.is_zero() && since < LOCK_HANDOVER_RECENT
     }
 
     /// Leaves the release of the locks to the commit. Only keys unknown to the commit are still
@@ -215,7 +282,7 @@ impl Drop for PessimisticLocks {
             return;
         }
         let command = RollbackKeys { start_ts: self.start_ts, is_pessimistic: true };
-        self.core.spawn.spawn(command.run(self.core.clone(), keys));
+        self.core.spawn_cleanup(command.run(self.core.clone(), keys));
     }
 }
 
@@ -225,7 +292,7 @@ async fn send_heartbeats(
     guard: Weak<()>,
     primary: Bytes,
     start_ts: Timestamp,
-    began: Moment,
+    began: Began,
 ) {
     loop {
         core.clock.sleep(HEARTBEAT_INTERVAL).await;

@@ -7,32 +7,49 @@
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::future::{try_join, try_join_all};
 use kiva_api::store::SerializablePrewrite;
 use kiva_base::error::ConflictReason;
-use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp, successor};
+use kiva_base::{IgnorePoison, Key, KeyError, KeyRange, Order, Timestamp, successor};
 
 use crate::error::{CommitError, TxnReadError};
 use crate::keyspace::KeyCodec;
-use crate::limits::REGION_CONCURRENCY;
+use crate::limits::{REGION_CONCURRENCY, SCAN_PAGE};
 use crate::raw::KvPair;
 use crate::runtime::SecretHasher;
 use crate::snapshot::Snapshot;
 
-/// Keys and ranges that were read, with hashes of the results.
+/// Keys and ranges that were read, with hashes of the results. A read by another process has no
+/// hash: the validation repeats it at the start timestamp as well.
 #[derive(Default)]
 pub(crate) struct ReadSet {
     hasher: SecretHasher,
-    keys: BTreeMap<Key, u64>,
-    scans: Vec<ScannedRange>,
+    keys: BTreeMap<Key, Option<u64>>,
+    scans: Vec<(KeyRange, Option<ScanDigest>)>,
 }
 
-struct ScannedRange {
-    range: KeyRange,
+/// Reads of a transaction, to which its streams add. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct SharedReads(Arc<Mutex<ReadSet>>);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct ScanDigest {
     pairs: usize,
     hash: u64,
+}
+
+impl SharedReads {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ReadSet) -> T) -> T {
+        change(&mut self.0.lock().ignore_poison())
+    }
+}
+
+/// Returns the range of a single key.
+pub(crate) fn range_of(key: &Key) -> KeyRange {
+    KeyRange::new(key.0.clone(), successor(&key.0)).expect("a key is below its successor")
 }
 
 impl ReadSet {
@@ -40,8 +57,24 @@ impl ReadSet {
         self.keys.is_empty() && self.scans.is_empty()
     }
 
+    /// Returns the number of keys and scanned pairs, as far as known.
+    pub(crate) fn len(&self) -> usize {
+        let digests = self.scans.iter().filter_map(|(_, digest)| *digest);
+        self.keys.len() + digests.map(|digest| digest.pairs).sum::<usize>()
+    }
+
     pub(crate) fn add_key(&mut self, key: Key, value: Option<&Bytes>) {
-        self.keys.entry(key).or_insert(self.hasher.hash_one(value));
+        self.keys.entry(key).or_insert(Some(self.hasher.hash_one(value)));
+    }
+
+    /// Adds a key that another process has read.
+    pub(crate) fn add_foreign_key(&mut self, key: Key) {
+        self.keys.entry(key).or_insert(None);
+    }
+
+    /// Adds a range that another process has scanned.
+    pub(crate) fn add_foreign_range(&mut self, range: KeyRange) {
+        self.scans.push((range, None));
     }
 
     /// Adds a scan. If it has reached its limit, the keys beyond its last one were not read.
@@ -56,17 +89,31 @@ impl ReadSet {
             Order::Forward => KeyRange::new(range.start().clone(), successor(&last.key.0)),
             Order::Reverse => KeyRange::new(last.key.0.clone(), range.end().clone()),
         });
-        let range = read.unwrap_or(range);
-        let hash = self.hash_of(pairs);
-        self.scans.push(ScannedRange { range, pairs: pairs.len(), hash });
+        self.add_page(read.unwrap_or(range), pairs);
+    }
+
+    /// Adds a range with all its pairs. The pages of one scan become one range.
+    pub(crate) fn add_page(&mut self, range: KeyRange, pairs: &[KvPair]) {
+        let hasher = &self.hasher;
+        if let Some((last, Some(digest))) = self.scans.last_mut()
+            && let Some(both) = last.merge(&range)
+        {
+            *last = both;
+            digest.add(hasher, pairs);
+            return;
+        }
+        let mut digest = ScanDigest::default();
+        digest.add(hasher, pairs);
+        self.scans.push((range, Some(digest)));
     }
 
     pub(crate) fn retain_keys(&mut self, keep: impl Fn(&Key) -> bool) {
         self.keys.retain(|key, _| keep(key));
     }
 
-    fn hash_of(&self, pairs: &[KvPair]) -> u64 {
-        pairs.iter().fold(0, |hash, pair| hash ^ self.hasher.hash_one((&pair.key.0, &pair.value)))
+    /// Returns all reads as ranges of user keys.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = KeyRange> {
+        self.keys.keys().map(range_of).chain(self.scans.iter().map(|(range, _)| range.clone()))
     }
 
     /// Returns all reads in wire form, if they are few enough for a store to validate.
@@ -74,10 +121,8 @@ impl ReadSet {
         if self.keys.len() + self.scans.len() > SerializablePrewrite::READS_MAX {
             return None;
         }
-        let keys =
-            self.keys.keys().map(|key| codec.wire(key)).map(|it| (it.clone(), successor(&it)));
-        let scans = self.scans.iter().map(|scan| codec.wire_range(&scan.range));
-        keys.chain(scans).map(|(start, end)| KeyRange::new(start, end)).collect()
+        let wire = self.ranges().map(|range| codec.wire_range(&range));
+        wire.map(|(start, end)| KeyRange::new(start, end)).collect()
     }
 
     /// Repeats all reads, and fails with a conflict if a result differs or may yet differ.
@@ -86,57 +131,106 @@ impl ReadSet {
         at: Snapshot,
         start_ts: Timestamp,
     ) -> Result<(), CommitError> {
-        let at = at.validating(start_ts);
-        let (key, conflict_start_ts) =
-            match try_join(self.changed_key(&at), self.changed_scan(&at)).await {
-                Ok((None, None)) => return Ok(()),
-                Ok((Some(key), _) | (_, Some(key))) => (key, Timestamp::ZERO),
-                Err(TxnReadError::Refused(KeyError::Locked(lock))) => (lock.key, lock.start_ts),
-                Err(error) => return Err(not_committed(error)),
-            };
-        Err(CommitError::Conflict(KeyError::Conflict {
-            start_ts,
-            conflict_start_ts,
-            conflict_commit_ts: Timestamp::ZERO,
-            key,
-            primary: Key::default(),
-            reason: ConflictReason::RcCheckTs,
-        }))
+        let start = Snapshot::new(at.core().clone(), start_ts).with_timeout(at.timeout());
+        let [start, at] = [start, at].map(|snapshot| snapshot.validating(start_ts));
+        let changed = try_join(self.changed_key(&start, &at), self.changed_scan(&start, &at));
+        let (key, rival) = match changed.await {
+            Ok((None, None)) => return Ok(()),
+            Ok((Some(key), _) | (_, Some(key))) => (key, Timestamp::ZERO),
+            Err(TxnReadError::Refused(KeyError::Locked(lock))) => (lock.key, lock.start_ts),
+            Err(error) => return Err(CommitError::from_read(error)),
+        };
+        Err(CommitError::conflict(start_ts, key, rival, ConflictReason::RcCheckTs))
     }
 
-    async fn changed_key(&self, at: &Snapshot) -> Result<Option<Key>, TxnReadError> {
-        let found = at.batch_get(self.keys.keys().cloned().collect()).await?;
-        let mut found = found.iter().peekable();
-        let changed = self.keys.iter().find(|(key, hash)| {
-            let value = found.next_if(|pair| pair.key == **key).map(|pair| &pair.value);
-            self.hasher.hash_one(value) != **hash
+    async fn changed_key(
+        &self,
+        start: &Snapshot,
+        at: &Snapshot,
+    ) -> Result<Option<Key>, TxnReadError> {
+        let foreign = self.keys.iter().filter(|(_, hash)| hash.is_none()).map(|(key, _)| key);
+        let before = self.hash_keys(start, foreign.cloned().collect());
+        let after = self.hash_keys(at, self.keys.keys().cloned().collect());
+        let (before, after) = try_join(before, after).await?;
+        let absent = self.hasher.hash_one(None::<&Bytes>);
+        let hash_in = |found: &BTreeMap<Key, u64>, key| found.get(key).copied().unwrap_or(absent);
+        let changed = self.keys.iter().find(|&(key, hash)| {
+            hash.unwrap_or_else(|| hash_in(&before, key)) != hash_in(&after, key)
         });
         Ok(changed.map(|(key, _)| key.clone()))
     }
 
+    /// Returns the hashes of the existing keys.
+    async fn hash_keys(
+        &self,
+        snapshot: &Snapshot,
+        keys: Vec<Key>,
+    ) -> Result<BTreeMap<Key, u64>, TxnReadError> {
+        let hash = |value: Bytes| {
+            Ok(Bytes::copy_from_slice(&self.hasher.hash_one(Some(&value)).to_be_bytes()))
+        };
+        let found = snapshot.batch_get_mapped(keys, &hash).await?;
+        Ok(found.into_iter().map(|mut pair| (pair.key, pair.value.get_u64())).collect())
+    }
+
     /// Returns the start of a range that has changed.
-    async fn changed_scan(&self, at: &Snapshot) -> Result<Option<Key>, TxnReadError> {
+    async fn changed_scan(
+        &self,
+        start: &Snapshot,
+        at: &Snapshot,
+    ) -> Result<Option<Key>, TxnReadError> {
         for scans in self.scans.chunks(REGION_CONCURRENCY) {
-            let again =
-                try_join_all(scans.iter().map(|it| at.scan(it.range.clone(), it.pairs + 1)));
-            for (pairs, scan) in again.await?.iter().zip(scans) {
-                if self.hash_of(pairs) != scan.hash {
-                    return Ok(Some(Key(scan.range.start().clone())));
-                }
+            let checks =
+                scans.iter().map(|(range, digest)| self.is_same(start, at, range, *digest));
+            let are_same = try_join_all(Vec::from_iter(checks)).await?;
+            if let Some(position) = are_same.iter().position(|is_same| !is_same) {
+                return Ok(Some(Key(scans[position].0.start().clone())));
             }
         }
         Ok(None)
     }
+
+    async fn is_same(
+        &self,
+        start: &Snapshot,
+        at: &Snapshot,
+        range: &KeyRange,
+        known: Option<ScanDigest>,
+    ) -> Result<bool, TxnReadError> {
+        let before = match known {
+            Some(digest) => digest,
+            None => self.digest(start, range.clone(), usize::MAX).await?,
+        };
+        // One more pair is enough to tell a difference.
+        Ok(self.digest(at, range.clone(), before.pairs + 1).await? == before)
+    }
+
+    /// Returns the digest of the first `limit` pairs of a range, with one page in memory at a time.
+    async fn digest(
+        &self,
+        snapshot: &Snapshot,
+        mut rest: KeyRange,
+        limit: usize,
+    ) -> Result<ScanDigest, TxnReadError> {
+        let mut digest = ScanDigest::default();
+        if limit <= SCAN_PAGE as usize {
+            // The transaction has had as many in memory, and this saves the request for the end.
+            digest.add(&self.hasher, &snapshot.scan(rest, limit).await?);
+            return Ok(digest);
+        }
+        while digest.pairs < limit && !rest.is_empty() {
+            let page = snapshot.scan_next_page(&mut rest, limit - digest.pairs).await?;
+            digest.add(&self.hasher, &page);
+        }
+        Ok(digest)
+    }
 }
 
-fn not_committed(error: TxnReadError) -> CommitError {
-    match error {
-        TxnReadError::Refused(error) => CommitError::Refused(error),
-        TxnReadError::TooOld { as_of } => CommitError::RolledBack(KeyError::TooOld { as_of }),
-        TxnReadError::Region(error) => CommitError::Region(error),
-        TxnReadError::Unserved(name) => CommitError::Unserved(name),
-        TxnReadError::GaveUp(error) => CommitError::GaveUp(error),
-        TxnReadError::Scheduler(error) => CommitError::Scheduler(error),
-        TxnReadError::Malformed(error) => CommitError::Malformed(error),
+impl ScanDigest {
+    fn add(&mut self, hasher: &SecretHasher, pairs: &[KvPair]) {
+        self.pairs += pairs.len();
+        for pair in pairs {
+            self.hash ^= hasher.hash_one((&pair.key.0, &pair.value));
+        }
     }
 }

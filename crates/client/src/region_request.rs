@@ -14,16 +14,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, select_biased};
 use kiva_api::store::{KvReply, KvRequest};
+use kiva_base::clock::BoxFuture;
 use kiva_base::codec::DecodeError;
 use kiva_base::{Clock, KeyError, Peer, RegionError, StoreId, Timestamp};
 
 use crate::backoff::{Backoff, BackoffKind, Jitter};
+use crate::cleanups::Cleanups;
 use crate::error::{GaveUp, RawError, RetryCause, SchedulerError, TxnReadError};
 use crate::keyspace::KeyCodec;
-use crate::limits::UNREACHABLE_FOR;
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, UNREACHABLE_FOR};
 use crate::options::{CommitModes, Options, ReadFrom};
 use crate::region_cache::{RecoveryAction, RegionCache, Route, recovery_action};
 use crate::resolved_txns::ResolvedTxns;
+use crate::resolver::Rivalry;
 use crate::rpc::{
     CallError, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
     StorePort,
@@ -60,6 +63,8 @@ pub(crate) struct ClientCore {
     pub(crate) regions: RegionCache,
     pub(crate) tso: Arc<TsoBatcher>,
     pub(crate) resolved_txns: ResolvedTxns,
+    /// Tasks that remove locks, also those of the clients for other keyspaces.
+    pub(crate) cleanups: Cleanups,
     /// Default timeout of an operation.
     pub(crate) timeout: Duration,
     /// Default commit protocols of a transaction.
@@ -77,9 +82,11 @@ pub(crate) struct RetryState {
     pub(crate) resolved_locks: Vec<Timestamp>,
     /// True after a lost answer: an attempt may have been executed.
     pub(crate) is_lost: bool,
-    /// Serializable transaction whose reads this operation validates. Its own locks are ignored,
-    /// and others are not waited for, because their owners may be waiting for it.
+    /// Serializable transaction whose reads this operation validates. Its own locks are ignored.
     pub(crate) validates: Option<Timestamp>,
+    /// Set if the operation belongs to a commit that holds locks, for which the owner of another
+    /// lock may be waiting.
+    pub(crate) rivalry: Option<Rivalry>,
     /// Reads on which the 1PC of a serializable transaction depends, in wire form.
     pub(crate) one_phase_reads: Option<Arc<[kiva_base::KeyRange]>>,
 }
@@ -159,6 +166,7 @@ impl ClientCore {
             regions: RegionCache::default(),
             tso: Arc::default(),
             resolved_txns: ResolvedTxns::default(),
+            cleanups: Cleanups::default(),
             timeout: options.timeout,
             commit_modes: options.commit_modes,
             jitter: Jitter::new(options.seed),
@@ -172,9 +180,15 @@ impl ClientCore {
             read_from: ReadFrom::Leader,
             resolved_locks: Vec::new(),
             validates: None,
+            rivalry: None,
             one_phase_reads: None,
             is_lost: false,
         }
+    }
+
+    /// Runs a task in the background that [`Client::close`](crate::Client::close) waits for.
+    pub(crate) fn spawn_cleanup(&self, task: BoxFuture<'static, ()>) {
+        self.spawn.spawn(self.cleanups.track(task));
     }
 
     /// Sends a command to the region of `key`, which is in wire form, and retries until there is a
@@ -286,6 +300,11 @@ impl ClientCore {
             self.clock.sleep(sleep).await;
         }
         Ok(())
+    }
+
+    /// Returns the backoff of a transaction that has lost so many conflicts.
+    pub(crate) fn conflict_delay(&self, losses: u32) -> Duration {
+        self.jitter.exponential_delay(BACKOFF_MIN, BACKOFF_MAX, losses.saturating_sub(1))
     }
 
     /// Updates the route after a `NotLeader` error that names `leader`.

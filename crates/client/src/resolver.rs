@@ -24,9 +24,18 @@
 //! keys are locked, at the largest `min_commit_ts` of its locks. Until the TTL expires its client
 //! is left to finish. After that all keys are checked, and a key without a lock is protected
 //! against a late prewrite.
+//!
+//! A commit that holds locks cannot wait for every other one, or two would wait for each other. Of
+//! each pair exactly one gives way:
+//!
+//! | rivals | gives way |
+//! |---|---|
+//! | both serializable, in two phases | the younger one |
+//! | others | the older one, as in TiKV's clients: it would conflict once the other has committed |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{
@@ -35,11 +44,11 @@ use kiva_api::store::{
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::{LockInfo, LockKind};
-use kiva_base::{KeyError, Timestamp};
+use kiva_base::{KeyError, Moment, Timestamp};
 
 use crate::backoff::BackoffKind;
 use crate::error::RetryCause;
-use crate::limits::RESOLVE_LITE_MAX;
+use crate::limits::{OPTIMISTIC_WAIT_MAX, RESOLVE_LITE_MAX, RIVAL_WAIT_MAX};
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, unexpected_reply,
@@ -56,6 +65,68 @@ enum LockStatus {
     Alive,
 }
 
+/// Commit that decides for each lock of a running transaction whether to wait or to give way.
+#[derive(Clone, Copy)]
+pub(crate) struct Rivalry {
+    start_ts: Timestamp,
+    is_serializable: bool,
+    /// Longest wait for a transaction that may be waiting for this one.
+    wait_max: Duration,
+    /// Time at which it began to wait.
+    waits_since: Option<Moment>,
+}
+
+impl Rivalry {
+    /// Returns the rivalry of a transaction whose locks readers cannot push.
+    pub(crate) fn serializable(start_ts: Timestamp) -> Self {
+        Self { start_ts, is_serializable: true, wait_max: RIVAL_WAIT_MAX, waits_since: None }
+    }
+
+    /// Returns that of another transaction with pessimistic locks.
+    pub(crate) fn pessimistic(start_ts: Timestamp) -> Self {
+        Self { start_ts, is_serializable: false, wait_max: RIVAL_WAIT_MAX, waits_since: None }
+    }
+
+    /// Returns that of an optimistic transaction that holds locks of one request while another one
+    /// waits.
+    pub(crate) fn optimistic(start_ts: Timestamp) -> Self {
+        Self { wait_max: OPTIMISTIC_WAIT_MAX, ..Self::pessimistic(start_ts) }
+    }
+
+    /// Returns true if the commit waits for this lock although its owner has started later.
+    pub(crate) fn outranks(self, lock: &LockInfo) -> bool {
+        self.is_serializable && is_serializable(lock) && self.start_ts < lock.start_ts
+    }
+
+    fn gives_way_to(self, lock: &LockInfo) -> bool {
+        let is_older = lock.start_ts < self.start_ts;
+        if self.is_serializable && is_serializable(lock) { is_older } else { !is_older }
+    }
+}
+
+/// Returns true for a lock that readers wait for. Some of TiKV's clients write such locks too.
+fn is_serializable(lock: &LockInfo) -> bool {
+    lock.min_commit_ts.is_zero() && !lock.use_async_commit && !is_pessimistic(lock)
+}
+
+/// Returns the lock of a running transaction to which a commit gives way.
+fn stronger_rival<'l>(
+    rivalry: &mut Rivalry,
+    alive: &'l [LockInfo],
+    now: Moment,
+) -> Option<&'l LockInfo> {
+    if alive.is_empty() {
+        return None;
+    }
+    // Three rivals of mixed kinds can still form a cycle, and so can a wait for a pessimistic lock.
+    // No deadlock detector sees a prewrite or a read.
+    let has_waited = now.since(*rivalry.waits_since.get_or_insert(now)) >= rivalry.wait_max;
+    let may_deadlock = |lock: &LockInfo| rivalry.outranks(lock) || is_pessimistic(lock);
+    let stronger =
+        |lock: &&LockInfo| rivalry.gives_way_to(lock) || has_waited && may_deadlock(lock);
+    alive.iter().find(stronger)
+}
+
 /// Resolves locks, or backs off if a transaction is still running.
 ///
 /// `reads_at` is the timestamp of the reader that met the locks, zero for a writer. Afterwards the
@@ -68,10 +139,12 @@ pub(crate) async fn resolve_or_wait(
     retry: &mut RetryState,
 ) -> Result<(), ClientRequestError> {
     let ResolveResult { mut alive, last, .. } = resolve_locks(core, locks, reads_at, retry).await?;
+    if let Some(rivalry) = &mut retry.rivalry
+        && let Some(lock) = stronger_rival(rivalry, &alive, core.clock.now())
+    {
+        return Err(ClientRequestError::Key(KeyError::Locked(Box::new(lock.clone()))));
+    }
     let (kind, lock) = match (alive.pop(), last) {
-        (Some(lock), _) if retry.validates.is_some() => {
-            return Err(ClientRequestError::Key(KeyError::Locked(Box::new(lock))));
-        }
         (Some(lock), _) => (BackoffKind::Soon, lock),
         (None, Some(lock)) => (BackoffKind::Progress, lock),
         (None, None) => return Ok(()),
@@ -188,7 +261,7 @@ async fn check_lock(
     Ok(LockStatus::Finished(outcome))
 }
 
-async fn check_status(
+pub(crate) async fn check_status(
     core: &Arc<ClientCore>,
     check: &CheckStatus,
     retry: &mut RetryState,
@@ -203,7 +276,7 @@ async fn check_status(
 
 /// Resolves all keys of an async commit with an expired TTL. Returns `None` if the outcome is not
 /// known yet. `command` is the check that has found the primary locked.
-async fn resolve_async_commit(
+pub(crate) async fn resolve_async_commit(
     core: &Arc<ClientCore>,
     primary: &LockInfo,
     command: CheckStatus,
@@ -302,6 +375,24 @@ async fn resolve_txn(
         send_to_regions(core, &command, keys, retry.clone()).await
     };
     done.map(|_| ()).map_err(|failure| failure.error)
+}
+
+/// Commits or rolls back these keys of a finished transaction. Failures are only logged: whoever
+/// meets a lock resolves it.
+pub(crate) fn resolve_keys(
+    core: Arc<ClientCore>,
+    start_ts: Timestamp,
+    outcome: TxnOutcome,
+    keys: Vec<Bytes>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let command = ResolveKeys { start_ts, commit_ts: outcome, is_lite: true };
+        let retry = core.retry_state(core.timeout);
+        if let Err(failure) = send_to_regions(&core, &command, keys, retry).await {
+            let error = failure.error;
+            tracing::debug!(%start_ts, %error, "locks are left to later accesses");
+        }
+    })
 }
 
 /// Resolves the locks of one transaction.

@@ -73,6 +73,18 @@ pub trait StorePort: Send + Sync {
         self.send(store, context, &KvRequest::Prewrite(request.into_two_phases()), timeout)
     }
 
+    /// Sends a request that only Kiva's stores serve, like [`StorePort::send`]. Optional: without
+    /// it rivals back off at random, and atomic operations take locks.
+    fn send_extension(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _context: &Context,
+        request: &store::ExtensionRequest,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<store::ExtensionReply, CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved(request.name()))))
+    }
+
     /// Reads a page of committed changes, like [`StorePort::send`]. Optional, because stores of
     /// other vendors do not support it.
     fn scan_changes(

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
+use kiva_api::store::{ExtensionReply, ExtensionRequest};
 use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment, RegionId, Timestamp};
@@ -97,6 +98,17 @@ impl StorePort for StoresWithin {
         let _entered = self.runtime.enter();
         let reply = self.stores.prewrite_serializable(store, context, request, timeout);
         within(Some(&self.runtime), reply)
+    }
+
+    fn send_extension(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ExtensionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<ExtensionReply, CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.send_extension(store, context, request, timeout))
     }
 
     fn scan_changes(

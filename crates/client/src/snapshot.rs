@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{BatchGet, Get, KvReply, KvRequest, Pair};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::LockInfo;
-use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp};
+use kiva_base::{Key, KeyError, KeyRange, Order, RegionError, Timestamp};
 use tracing::instrument;
 
 use crate::error::TxnReadError;
@@ -19,8 +20,9 @@ use crate::raw::KvPair;
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, unexpected_reply,
 };
-use crate::resolver::resolve_or_wait;
+use crate::resolver::{Rivalry, resolve_or_wait};
 use crate::scan::{PagedScan, ScanPage, ScanRange, scan, scan_next_page};
+use crate::scan_stream::ScanStream;
 
 /// Consistent view of the data at one timestamp. Cheap to clone.
 ///
@@ -80,21 +82,35 @@ impl Snapshot {
 
     /// Returns the existing pairs among `keys`, in the requested order. A repeated key gives a
     /// repeated pair.
-    #[instrument(level = "debug", skip_all, fields(version = %self.version, keys = keys.len()))]
     pub async fn batch_get(&self, keys: Vec<Key>) -> Result<Vec<KvPair>, TxnReadError> {
-        let codec = &self.core.txn;
-        let wire: Vec<Bytes> = keys.iter().map(|key| codec.wire(key)).collect();
-        let command = SnapshotBatchGet { version: self.version };
-        let retry = self.retry_state();
-        let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
-            .await
-            .map_err(|failure| failure.error)?;
-        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
-        let pair = |(key, wire): (Key, Bytes)| {
-            let value = found.get(&Key(wire))?.clone();
-            Some(KvPair { key, value })
+        self.batch_get_mapped(keys, &|value| Ok(value)).await
+    }
+
+    /// Like [`Self::batch_get`], and fails once the values have more than `size_max` bytes.
+    pub async fn batch_get_within(
+        &self,
+        keys: Vec<Key>,
+        size_max: usize,
+    ) -> Result<Vec<KvPair>, TxnReadError> {
+        let received = AtomicUsize::new(0);
+        let count = |value: Bytes| {
+            if received.fetch_add(value.len(), Ordering::Relaxed) + value.len() > size_max {
+                let limit = size_max as u64;
+                return Err(TxnReadError::Region(RegionError::ResponseTooLarge { limit }));
+            }
+            Ok(value)
         };
-        Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
+        self.batch_get_mapped(keys, &count).await
+    }
+
+    /// Returns the pairs of `range` in key order, reading them page by page.
+    pub fn scan_stream(&self, range: KeyRange) -> ScanStream {
+        ScanStream::new(self.clone(), range, Order::Forward, Default::default(), None)
+    }
+
+    /// Returns such a stream in reverse key order.
+    pub fn scan_stream_reverse(&self, range: KeyRange) -> ScanStream {
+        ScanStream::new(self.clone(), range, Order::Reverse, Default::default(), None)
     }
 
     /// Returns the first `limit` pairs of `range` in key order.
@@ -163,7 +179,35 @@ impl Snapshot {
 
     fn retry_state(&self) -> RetryState {
         let retry = self.core.retry_state(self.timeout).reading_from(self.read_from);
-        RetryState { validates: self.validates, ..retry }
+        let rivalry = self.validates.map(Rivalry::serializable);
+        RetryState { validates: self.validates, rivalry, ..retry }
+    }
+
+    /// Reads keys, and replaces each value as it arrives, so that not all are in memory at once.
+    #[instrument(
+        name = "batch_get",
+        level = "debug",
+        skip_all,
+        fields(version = %self.version, keys = keys.len())
+    )]
+    pub(crate) async fn batch_get_mapped(
+        &self,
+        keys: Vec<Key>,
+        map: ValueMap<'_>,
+    ) -> Result<Vec<KvPair>, TxnReadError> {
+        let codec = &self.core.txn;
+        let wire: Vec<Bytes> = keys.iter().map(|key| codec.wire(key)).collect();
+        let command = SnapshotBatchGet { version: self.version, map };
+        let retry = self.retry_state();
+        let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
+            .await
+            .map_err(|failure| failure.error)?;
+        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
+        let pair = |(key, wire): (Key, Bytes)| {
+            let value = found.get(&Key(wire))?.clone();
+            Some(KvPair { key, value })
+        };
+        Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
     }
 
     pub(crate) async fn pairs(
@@ -209,11 +253,15 @@ impl Snapshot {
     }
 }
 
-struct SnapshotBatchGet {
+/// Function that replaces a value of a batch get, or ends it.
+type ValueMap<'a> = &'a (dyn Fn(Bytes) -> Result<Bytes, TxnReadError> + Sync);
+
+struct SnapshotBatchGet<'a> {
     version: Timestamp,
+    map: ValueMap<'a>,
 }
 
-impl MultiRegionCommand for SnapshotBatchGet {
+impl MultiRegionCommand for SnapshotBatchGet<'_> {
     type Item = Bytes;
     type Answer = Vec<(Key, Bytes)>;
     type Error = TxnReadError;
@@ -223,7 +271,8 @@ impl MultiRegionCommand for SnapshotBatchGet {
     }
 
     fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<TxnReadError>> {
-        readable_pairs(reply)
+        let map = |(key, value)| Ok((key, (self.map)(value).map_err(ReplyError::Failed)?));
+        readable_pairs(reply)?.into_iter().map(map).collect()
     }
 
     fn resolve<'a>(

@@ -3,35 +3,41 @@
 //! A transaction reads a snapshot at its start timestamp, together with its own writes, which are
 //! buffered in this process until [`Transaction::commit`]. The commit succeeds if no other
 //! transaction has committed a write to one of its keys meanwhile (snapshot isolation): of two
-//! transactions that write the same key, one fails with [`CommitError::Conflict`]. Keys that are
+//! transactions that write the same key, one fails with [a conflict](crate::CommitError::Conflict). Keys that are
 //! only read are not checked; [`Transaction::lock`] adds a key to the check, and
 //! [`IsolationLevel::Serializable`] adds all reads and scans.
 //!
 //! Under contention it is cheaper to wait than to restart: [`Transaction::get_for_update`] locks a
 //! key before reading it (pessimistic locking), so that writing it cannot conflict.
+//! Counters need neither: [`Transaction::add`] and its like work on the latest value.
 //!
 //! For more writes than fit into memory there are [large transactions](crate::large_txn).
+
+mod commit;
+mod locking;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::MutationOp;
-use kiva_base::{IgnorePoison, Key, KeyRange, Moment, Order, Timestamp};
-use tracing::instrument;
+use kiva_api::store::{AtomicOp, MutationOp};
+use kiva_base::{IgnorePoison, Key, KeyRange, Order, Timestamp};
 
-use crate::committer::{Committed, Committer};
-use crate::error::{AlreadyWritten, CommitError, TxnReadError};
+use crate::atomic_writes::AtomicWrites;
+use crate::committer::Began;
+use crate::error::{AlreadyWritten, TxnReadError};
 use crate::options::{CommitModes, IsolationLevel, ReadFrom};
-use crate::own_writes;
-use crate::own_writes::PendingWrite;
+use crate::own_writes::{self, OwnRange};
 use crate::pessimistic_locks::PessimisticLocks;
+use crate::priority::{Footprint, Priority};
 use crate::raw::KvPair;
-use crate::read_set::ReadSet;
+use crate::read_set::{ReadSet, SharedReads, range_of};
+use crate::scan_stream::ScanStream;
 use crate::snapshot::Snapshot;
 
-/// Transaction in progress. Dropping it discards its writes and releases its locks.
+/// Transaction in progress. Dropping it discards its writes and releases its locks, in the
+/// background: see [`Client::close`](crate::Client::close).
 ///
 /// Invariants:
 /// - `writes` has the mutation of each written key, which reads use as well.
@@ -39,22 +45,42 @@ use crate::snapshot::Snapshot;
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {
     snapshot: Snapshot,
-    began: Moment,
+    began: Began,
     writes: BTreeMap<Key, MutationOp>,
+    atomics: AtomicWrites,
     /// Pessimistic locks; `None` before the first.
     locks: Option<PessimisticLocks>,
     modes: CommitModes,
     /// Reads from the snapshot; `None` under snapshot isolation.
-    reads: Option<Mutex<ReadSet>>,
+    reads: Option<SharedReads>,
+    /// Ranges that the first scans have asked for, whatever their limits.
+    requested: Mutex<Vec<KeyRange>>,
+    /// Timestamp that was fetched after the commit was requested, if the caller has one.
+    fresh_ts: Option<Timestamp>,
 }
 
 impl Transaction {
     pub(crate) fn new(snapshot: Snapshot, isolation: IsolationLevel) -> Self {
         let core = snapshot.core();
-        let began = core.clock.now();
-        let modes = core.commit_modes;
-        let reads = (isolation == IsolationLevel::Serializable).then(Mutex::default);
-        Self { snapshot, began, writes: BTreeMap::new(), locks: None, modes, reads }
+        Self {
+            began: Began::now(core),
+            writes: BTreeMap::new(),
+            atomics: AtomicWrites::default(),
+            locks: None,
+            modes: core.commit_modes,
+            reads: (isolation == IsolationLevel::Serializable).then(SharedReads::default),
+            requested: Mutex::default(),
+            fresh_ts: None,
+            snapshot,
+        }
+    }
+
+    /// Notes that `now` was fetched when the caller had already decided to commit. It serves as the
+    /// least commit timestamp, and tells the age of the transaction.
+    pub(crate) fn commit_after(&mut self, now: Timestamp) {
+        let age_ms = now.physical_ms().saturating_sub(self.start_ts().physical_ms());
+        self.began.age = Duration::from_millis(age_ms);
+        self.fresh_ts = Some(now);
     }
 
     /// Sets the timeout of an operation, including its retries; the commit is one operation.
@@ -83,56 +109,15 @@ impl Transaction {
     /// Returns the value of `key` in this transaction.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>, TxnReadError> {
         let key = key.into();
-        match self.own_value(&key) {
-            Some(value) => Ok(value.cloned()),
+        let value = match self.own_value(&key) {
+            Some(value) => value.cloned(),
             None => {
                 let value = self.snapshot.get(key.clone()).await?;
-                self.record(|reads| reads.add_key(key, value.as_ref()));
-                Ok(value)
+                self.record(|reads| reads.add_key(key.clone(), value.as_ref()));
+                value
             }
-        }
-    }
-
-    /// Locks `key` and returns its latest value, or the value written by this transaction. No other
-    /// transaction can write the key until this one ends, and later reads return the same value.
-    /// Waits for locks of other transactions; fails with [`CommitError::Deadlock`] if that would
-    /// never end.
-    #[instrument(level = "debug", skip_all, fields(start_ts = %self.start_ts()))]
-    pub async fn get_for_update(
-        &mut self,
-        key: impl Into<Key>,
-    ) -> Result<Option<Bytes>, CommitError> {
-        let key = key.into();
-        self.lock_all(std::slice::from_ref(&key)).await?;
-        Ok(self.own_value(&key).flatten().cloned())
-    }
-
-    /// Locks several keys like [`Transaction::get_for_update`], and returns the existing pairs in
-    /// the requested order. Takes one request per region without contention. Transactions that lock
-    /// all their keys by a single call never deadlock with each other.
-    #[instrument(
-        level = "debug",
-        skip_all,
-        fields(start_ts = %self.start_ts(), keys = keys.len())
-    )]
-    pub async fn batch_get_for_update(
-        &mut self,
-        keys: Vec<Key>,
-    ) -> Result<Vec<KvPair>, CommitError> {
-        self.lock_all(&keys).await?;
-        let pair = |key: Key| {
-            let value = self.own_value(&key).flatten()?.clone();
-            Some(KvPair { key, value })
         };
-        Ok(keys.into_iter().filter_map(pair).collect())
-    }
-
-    async fn lock_all(&mut self, keys: &[Key]) -> Result<(), CommitError> {
-        let core = self.snapshot.core().clone();
-        let start_ts = self.start_ts();
-        let locks =
-            self.locks.get_or_insert_with(|| PessimisticLocks::new(core, start_ts, self.began));
-        locks.lock(keys, &mut self.writes, self.snapshot.timeout()).await
+        self.atomics.apply(&key, value).map_err(TxnReadError::Refused)
     }
 
     /// Returns the existing pairs among `keys`, in the requested order.
@@ -145,17 +130,16 @@ impl Transaction {
             .into_iter()
             .map(|pair| (pair.key, pair.value))
             .collect();
-        let pair = |key: Key| {
-            let value = match self.own_value(&key) {
-                Some(value) => value?.clone(),
-                None => {
-                    self.record(|reads| reads.add_key(key.clone(), found.get(&key)));
-                    found.get(&key)?.clone()
-                }
-            };
-            Some(KvPair { key, value })
-        };
-        Ok(keys.into_iter().filter_map(pair).collect())
+        let mut pairs = Vec::with_capacity(keys.len());
+        for key in keys {
+            let value = self.own_value(&key).unwrap_or_else(|| {
+                self.record(|reads| reads.add_key(key.clone(), found.get(&key)));
+                found.get(&key)
+            });
+            let value = self.atomics.apply(&key, value.cloned()).map_err(TxnReadError::Refused)?;
+            pairs.extend(value.map(|value| KvPair { key, value }));
+        }
+        Ok(pairs)
     }
 
     /// Returns the first `limit` pairs of `range` in key order.
@@ -172,11 +156,22 @@ impl Transaction {
         self.scan_merged(range, limit, Order::Reverse).await
     }
 
+    /// Returns the pairs of `range` in key order, reading them page by page.
+    pub fn scan_stream(&self, range: KeyRange) -> ScanStream {
+        self.stream(range, Order::Forward)
+    }
+
+    /// Returns such a stream in reverse key order.
+    pub fn scan_stream_reverse(&self, range: KeyRange) -> ScanStream {
+        self.stream(range, Order::Reverse)
+    }
+
     /// Writes a value.
     pub fn put(&mut self, key: impl Into<Key>, value: impl Into<Bytes>) {
         let key = key.into();
         let value = value.into();
         let change = own_writes::put(self.writes.get(&key), value);
+        self.atomics.remove(&key);
         self.writes.insert(key, change);
     }
 
@@ -188,6 +183,9 @@ impl Transaction {
     ) -> Result<(), AlreadyWritten> {
         let key = key.into();
         let value = value.into();
+        if self.atomics.contains(&key) {
+            return Err(AlreadyWritten);
+        }
         let change = own_writes::insert(self.writes.get(&key), value)?;
         self.writes.insert(key, change);
         Ok(())
@@ -197,6 +195,7 @@ impl Transaction {
     pub fn delete(&mut self, key: impl Into<Key>) {
         let key = key.into();
         let change = own_writes::delete(self.writes.get(&key));
+        self.atomics.remove(&key);
         self.writes.insert(key, change);
     }
 
@@ -206,119 +205,88 @@ impl Transaction {
         self.writes.entry(key.into()).or_insert(MutationOp::Lock);
     }
 
-    /// Commits. Returns the commit timestamp, or `None` if there were no writes.
+    /// Adds to the number that `key` has at the commit; an absent key counts as zero.
     ///
-    /// After success the writes are durable and visible to every later transaction, while the
-    /// secondary locks are resolved in the background. [`CommitError::is_unknown`] distinguishes
-    /// errors after which the transaction may be committed.
-    pub async fn commit(self) -> Result<Option<Timestamp>, CommitError> {
-        let spawn = self.snapshot.core().spawn.clone();
-        let Some(committed) = self.commit_primary().await? else {
-            return Ok(None);
-        };
-        if let Some(secondaries) = committed.secondaries {
-            spawn.spawn(secondaries);
-        }
-        Ok(Some(committed.commit_ts))
+    /// Numbers are signed 64-bit integers in decimal digits. Another value, or an overflow, fails
+    /// the commit. Atomic operations do not conflict with other writes of their key. A read of the
+    /// key in this transaction applies them to the value in its snapshot.
+    pub fn add(&mut self, key: impl Into<Key>, operand: i64) {
+        self.atomics.push(key.into(), AtomicOp::Add(operand));
     }
 
-    /// Commits like [`Transaction::commit`], and returns the background work to the caller.
-    #[instrument(
-        name = "commit",
-        level = "debug",
-        skip_all,
-        fields(start_ts = %self.start_ts(), keys = self.writes.len())
-    )]
-    pub async fn commit_primary(mut self) -> Result<Option<Committed>, CommitError> {
-        if self.locks.is_some() {
-            self.check_inserts().await?;
-        }
-        let reads = self.take_reads();
-        let locks = self.locks.as_ref();
-        let is_locked = |key: &Key| locks.is_some_and(|locks| locks.value_of(key).is_some());
-        // Keys that are locked but not written need no commit, except as the proof that values
-        // from different moments were all current at once.
-        let is_mere_lock = |(key, change): (_, &_)| *change == MutationOp::Lock && is_locked(key);
-        if self.writes.is_empty() || (reads.is_none() && self.writes.iter().all(is_mere_lock)) {
-            return Ok(None);
-        }
-        let core = self.snapshot.core();
-        let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
-            key: core.txn.wire(key),
-            change: change.clone(),
-            is_locked: is_locked(key),
-        };
-        let mutations = self.writes.iter().map(mutation).collect();
-        let committer = Committer {
-            core: core.clone(),
-            start_ts: self.snapshot.version(),
-            began: self.began,
-            timeout: self.snapshot.timeout(),
-            primary: locks.and_then(|locks| locks.primary().cloned()),
-            for_update_ts: locks.map_or(Timestamp::ZERO, PessimisticLocks::for_update_ts),
-            modes: self.modes,
-            reads: reads.filter(|reads| !reads.is_empty()),
-        };
-        let committed = committer.commit(mutations).await;
-        // If the transaction may be committed, its primary decides about the locks.
-        if let Some(locks) = &mut self.locks
-            && committed.as_ref().map_or_else(CommitError::is_unknown, |_| true)
-        {
-            locks.hand_over();
-        }
-        committed
+    /// Lowers the number of `key` to `operand`, atomically like [`Transaction::add`]. An absent key
+    /// takes the operand.
+    pub fn min(&mut self, key: impl Into<Key>, operand: i64) {
+        self.atomics.push(key.into(), AtomicOp::Min(operand));
     }
 
-    fn record(&self, add: impl FnOnce(&mut ReadSet)) {
-        if let Some(reads) = &self.reads {
-            add(&mut reads.lock().ignore_poison());
+    /// Raises the number of `key` to `operand`, atomically like [`Transaction::add`]. An absent key
+    /// takes the operand.
+    pub fn max(&mut self, key: impl Into<Key>, operand: i64) {
+        self.atomics.push(key.into(), AtomicOp::Max(operand));
+    }
+
+    /// Sets `key` to the commit timestamp in decimal digits, atomically like [`Transaction::add`].
+    /// This transaction cannot read the key afterwards.
+    pub fn put_commit_ts(&mut self, key: impl Into<Key>) {
+        self.atomics.push(key.into(), AtomicOp::PutCommitTs);
+    }
+
+    /// Makes `key` count as read by a serializable transaction. No effect on others.
+    pub fn add_read_key(&mut self, key: impl Into<Key>) {
+        self.record(|reads| reads.add_foreign_key(key.into()));
+    }
+
+    /// Makes `range` count as scanned by a serializable transaction. No effect on others.
+    pub fn add_read_range(&mut self, range: KeyRange) {
+        if !range.is_empty() {
+            self.record(|reads| reads.add_foreign_range(range));
         }
     }
 
-    /// Returns the reads that the check for write conflicts does not cover.
-    fn take_reads(&mut self) -> Option<ReadSet> {
-        let mut reads = self.reads.take()?.into_inner().ignore_poison();
-        // A pessimistic lock accepts writes that are newer than the snapshot.
-        reads.retain_keys(|key| self.locks.is_some() || !self.writes.contains_key(key));
-        let checks = self.writes.iter().filter(|(_, it)| **it == MutationOp::CheckNotExists);
-        for (key, _) in checks {
-            reads.add_key(key.clone(), None);
+    /// Notes the whole range of a scan with a limit, which only widens the [priority](Self::priority).
+    pub fn add_requested_range(&self, range: KeyRange) {
+        let mut requested = self.requested.lock().ignore_poison();
+        if requested.len() < Priority::RANGES_MAX {
+            requested.push(range);
         }
-        Some(reads)
     }
 
-    /// Checks that inserted keys are absent. Locked keys have a known value; the others are locked
-    /// now, because stores do not check inserts of pessimistic transactions.
-    async fn check_inserts(&mut self) -> Result<(), CommitError> {
-        let claims = |(_, change): &(&Key, &MutationOp)| {
-            matches!(change, MutationOp::Insert(_) | MutationOp::CheckNotExists)
+    /// Returns the priority of the next attempt, in case this one fails with a conflict. `earlier`
+    /// is the priority that this one began with.
+    pub fn priority(&self, earlier: Option<&Priority>) -> Priority {
+        let refused = self.locks.iter().flat_map(PessimisticLocks::refused_keys);
+        let writes = self.writes.keys().chain(self.atomics.keys()).chain(refused);
+        let reads = self.reads.as_ref().map(|reads| reads.update(|it| it.ranges().collect()));
+        let footprint = Footprint {
+            reads,
+            writes: writes.map(range_of).collect(),
+            requested: self.requested.lock().ignore_poison().clone(),
         };
-        let keys: Vec<Key> =
-            self.writes.iter().filter(claims).map(|(key, _)| key.clone()).collect();
-        let timeout = self.snapshot.timeout();
-        let Some(locks) = &mut self.locks else { return Ok(()) };
-        locks.lock(&keys, &mut self.writes, timeout).await?;
-        for key in keys {
-            if locks.value_of(&key).is_some_and(Option::is_some) {
-                return Err(CommitError::AlreadyExists(key));
-            }
-            if let Some(change) = self.writes.get_mut(&key) {
-                *change = match std::mem::replace(change, MutationOp::Lock) {
-                    MutationOp::Insert(value) => MutationOp::Put(value),
-                    _ => MutationOp::Lock,
-                };
-            }
-        }
-        Ok(())
+        let duration = self.began.elapsed(self.snapshot.core());
+        Priority::after_attempt(earlier, self.start_ts(), duration, footprint)
     }
 
     /// Discards the transaction. Equivalent to dropping it.
     pub fn rollback(self) {}
 
-    /// Value of `key` according to this transaction: `None` if unknown, `Some(None)` if absent.
+    fn record(&self, add: impl FnOnce(&mut ReadSet)) {
+        if let Some(reads) = &self.reads {
+            reads.update(add);
+        }
+    }
+
+    /// Value of `key` according to this transaction, before its atomic operations: `None` if
+    /// unknown, `Some(None)` if absent.
     fn own_value(&self, key: &Key) -> Option<Option<&Bytes>> {
         let of_lock = || self.locks.as_ref()?.value_of(key).map(Option::as_ref);
         own_writes::visible_value(self.writes.get(key)?).or_else(of_lock)
+    }
+
+    fn own_range(&self, range: &KeyRange) -> OwnRange {
+        let value = |(key, _): (&Key, _)| Some((key.clone(), self.own_value(key)?.cloned()));
+        let values = own_writes::in_range(&self.writes, range).filter_map(value).collect();
+        OwnRange { values, atomics: self.atomics.within(range) }
     }
 
     /// Scans the snapshot and merges the transaction's own writes into the result.
@@ -331,28 +299,18 @@ impl Transaction {
         if limit == 0 || range.is_empty() {
             return Ok(Vec::new());
         }
-        let own: Vec<(&Key, Option<&Bytes>)> = own_writes::in_range(&self.writes, &range)
-            .filter_map(|(key, _)| Some((key, self.own_value(key)?)))
-            .collect();
-        // Each deletion may hide one stored pair.
-        let hidden = own.iter().filter(|(_, value)| value.is_none()).count();
-        let wanted = limit.saturating_add(hidden);
+        self.add_requested_range(range.clone());
+        let own = self.own_range(&range);
+        // So own writes beyond the scanned part come after `limit` other pairs.
+        let wanted = limit.saturating_add(own.deletions());
         let stored = self.snapshot.pairs(range.clone(), wanted, direction).await?;
-        self.record(|reads| reads.add_scan(range, wanted, direction, &stored));
-        let mut merged: BTreeMap<Key, Bytes> =
-            stored.into_iter().map(|pair| (pair.key, pair.value)).collect();
-        for (key, value) in own {
-            match value {
-                Some(value) => merged.insert(key.clone(), value.clone()),
-                None => merged.remove(key),
-            };
-        }
-        // The result is complete up to its last key: own writes beyond the scanned part come after
-        // `limit` other pairs.
-        let pairs = merged.into_iter().map(|(key, value)| KvPair { key, value });
-        Ok(match direction {
-            Order::Forward => pairs.take(limit).collect(),
-            Order::Reverse => pairs.rev().take(limit).collect(),
-        })
+        self.record(|reads| reads.add_scan(range.clone(), wanted, direction, &stored));
+        own.merge(&range, stored, limit, direction)
+    }
+
+    fn stream(&self, range: KeyRange, order: Order) -> ScanStream {
+        self.add_requested_range(range.clone());
+        let own = self.own_range(&range);
+        ScanStream::new(self.snapshot.clone(), range, order, own, self.reads.clone())
     }
 }

@@ -48,8 +48,9 @@
 
 pub use kiva_client::{
     ApiVersion, Checksum, Client, CommitError, CommitModes, ConnectError, Feed, FeedError,
-    FeedEvent, IsolationLevel, Key, KeyRange, KvPair, LargeTransaction, Options, Raw, RawError,
-    ReadFrom, RunError, SchedulerClient, SchedulerError, Snapshot, Swap, Timestamp, TlsCredentials,
-    TlsFileError, TlsFiles, Transaction, Ttl, TxnReadError,
+    FeedEvent, IsolationLevel, Key, KeyRange, KvPair, LargeTransaction, LockWait, Options,
+    Priority, Raw, RawError, ReadFrom, RunError, ScanStream, SchedulerClient, SchedulerError,
+    Snapshot, Swap, Timestamp, TlsCredentials, TlsFileError, TlsFiles, Transaction, Ttl,
+    TxnReadError,
 };
 pub use kiva_node::{Cluster, ClusterOpenError, ClusterOptions, Config};

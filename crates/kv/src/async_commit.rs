@@ -122,11 +122,21 @@ impl InFlightWrites {
         oldest
     }
 
-    /// Returns true if another transaction than this one has an in-flight write in the range.
-    pub(crate) fn has_others(&self, range: &KeyRange, start_ts: Timestamp) -> bool {
-        let mut has_others = false;
-        self.for_each_in(range, |write| has_others |= write.start_ts != start_ts);
-        has_others
+    /// Returns a notification for an in-flight write of another transaction in the range.
+    pub(crate) fn other_write(
+        &self,
+        range: &KeyRange,
+        start_ts: Timestamp,
+    ) -> Option<oneshot::Receiver<()>> {
+        let mut found = None;
+        self.for_each_in(range, |write| {
+            if found.is_none() && write.start_ts != start_ts {
+                let (waiter, done) = oneshot::channel();
+                write.waiters().push(waiter);
+                found = Some(done);
+            }
+        });
+        found
     }
 
     /// Returns true if there are no in-flight writes.

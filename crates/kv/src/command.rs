@@ -12,6 +12,7 @@ use kiva_base::{
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::router::RequestContext;
 use kiva_txn::limits::PAIR_MEMORY;
+use kiva_txn::validate::NewerWrite;
 use kiva_txn::{Outcome, ReadRules, StoredTs};
 
 use crate::admission::AdmissionClass;
@@ -278,6 +279,11 @@ pub trait WriteCommand: Command {
         false
     }
 
+    /// Returns true if the command waits while another transaction has reserved one of its keys.
+    fn waits_for_claims(&self) -> bool {
+        false
+    }
+
     /// Returns the start timestamp if [`WriteCommand::decide`] calculates the commit timestamp of
     /// the transaction.
     fn calculates_commit_ts(&self) -> Option<Timestamp> {
@@ -290,8 +296,15 @@ pub trait WriteCommand: Command {
         false
     }
 
-    /// Lets such a command check that ranges of keys are unchanged since its start.
-    fn validate_reads(&mut self, _are_unchanged: &dyn Fn(&[KeyRange]) -> bool) {}
+    /// Returns the ranges that such a command has read, and that must be unchanged at its commit.
+    fn reads(&self) -> &[KeyRange] {
+        &[]
+    }
+
+    /// Returns the outcome of a command whose reads have changed, given that of its decision.
+    fn refuse_changed(&self, _: NewerWrite, decided: Outcome<Self::Reply>) -> Outcome<Self::Reply> {
+        decided
+    }
 
     /// Makes such a command lock its keys for a two-phase commit instead.
     fn fall_back_to_two_phases(&mut self) {}

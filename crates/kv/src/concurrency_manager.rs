@@ -61,8 +61,8 @@ struct Shared {
 /// Region led by this store.
 struct LeaderRegion {
     term: RaftTerm,
-    /// Set once max-ts was raised to a timestamp of this term.
-    is_max_ts_synced: bool,
+    /// First timestamp to which max-ts was raised in this term, and since the last merge.
+    synced_at: Option<Timestamp>,
     /// Commands waiting for that.
     waiters: Vec<oneshot::Sender<()>>,
     locks: OldestLocks,
@@ -123,7 +123,13 @@ impl ConcurrencyManager {
     pub fn is_max_ts_synced(&self, region: RegionId, term: RaftTerm) -> bool {
         self.leader_regions()
             .get(&region)
-            .is_some_and(|leader| leader.term == term && leader.is_max_ts_synced)
+            .is_some_and(|leader| leader.term == term && leader.synced_at.is_some())
+    }
+
+    /// Returns true if this store has led all keys of the region since before `ts`.
+    pub(crate) fn has_led_since(&self, region: RegionId, ts: Timestamp) -> bool {
+        let synced_at = self.leader_regions().get(&region).and_then(|leader| leader.synced_at);
+        synced_at.is_some_and(|synced_at| synced_at <= ts)
     }
 
     /// Completes when [max-ts is synced](ConcurrencyManager::is_max_ts_synced), or when the region
@@ -131,7 +137,7 @@ impl ConcurrencyManager {
     pub(crate) fn max_ts_synced(&self, region: RegionId, term: RaftTerm) -> oneshot::Receiver<()> {
         let (waiter, answer) = oneshot::channel();
         match self.leader_regions().get_mut(&region) {
-            Some(leader) if leader.term == term && !leader.is_max_ts_synced => {
+            Some(leader) if leader.term == term && leader.synced_at.is_none() => {
                 leader.waiters.push(waiter)
             }
             // Dropping the sender completes the receiver.
@@ -360,7 +366,7 @@ impl RegionObserver for ConcurrencyManager {
                 let memory_locks = MemoryLocks::default();
                 let leader = LeaderRegion {
                     term,
-                    is_max_ts_synced: false,
+                    synced_at: None,
                     waiters: Vec::new(),
                     locks,
                     memory_locks,
@@ -392,7 +398,7 @@ impl RegionObserver for ConcurrencyManager {
             RegionEvent::Grown { region } => {
                 if let Some(leader) = self.leader_regions().get_mut(&region) {
                     leader.locks = OldestLocks::unknown();
-                    leader.is_max_ts_synced = false;
+                    leader.synced_at = None;
                 }
             }
             // Raised in advance, so that calculated commits are not rejected because of this
@@ -431,7 +437,7 @@ impl RegionObserver for ConcurrencyManager {
         let Some(leader) = all.get_mut(&region.id).filter(|leader| leader.term == term) else {
             return SafeTsEstimate::default();
         };
-        leader.is_max_ts_synced = true;
+        leader.synced_at.get_or_insert(fresh);
         leader.memory_locks.on_timestamp();
         for waiter in leader.waiters.drain(..) {
             // The waiter may have gone.

@@ -3,9 +3,9 @@
 //! The gRPC service and the simulator both execute them through [`Dispatch`].
 
 use kiva_api::store::{
-    BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get, Heartbeat,
-    KeyResult, PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock,
-    SerializablePrewrite,
+    AtomicCommit, BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get,
+    Heartbeat, KeyResult, LockScan, LockedPage, PessimisticRollback, Prewrite, Reserve,
+    ResolveLocks, Rollback, Scan, ScanLock, SerializablePrewrite, StampLocks,
 };
 use kiva_base::KeyRange;
 use kiva_txn::{FindLocks, Resolve};
@@ -46,7 +46,8 @@ macro_rules! direct {
 
 direct!(read: Get, BatchGet, BufferBatchGet);
 direct!(write: Prewrite, Commit, Rollback, Heartbeat, Cleanup, CheckSecondaries);
-direct!(write: SerializablePrewrite);
+direct!(write: SerializablePrewrite, StampLocks);
+direct!(commit_atomic: AtomicCommit);
 direct!(check_status: CheckStatus);
 
 impl Dispatch for Scan {
@@ -114,5 +115,29 @@ impl Dispatch for PessimisticRollback {
         } else {
             executor.write(target, self).await
         }
+    }
+}
+
+impl Dispatch for Reserve {
+    type Reply = KeyResult<usize>;
+
+    async fn dispatch(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+    ) -> Result<KeyResult<usize>, Error> {
+        executor.reserve(target, self).await.map(Ok)
+    }
+}
+
+impl Dispatch for LockScan {
+    type Reply = KeyResult<LockedPage>;
+
+    fn dispatch(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+    ) -> impl Future<Output = Result<KeyResult<LockedPage>, Error>> {
+        executor.lock_scan(target, self)
     }
 }

@@ -35,6 +35,16 @@ impl Error {
     pub(crate) fn is_large_response(&self) -> bool {
         matches!(self, Self::Region(RegionError::ResponseTooLarge { .. }))
     }
+
+    /// Returns a copy for another command of the same batch.
+    pub(crate) fn for_other_caller(&self) -> Self {
+        match self {
+            Self::Region(error) => Self::Region(error.clone()),
+            Self::Refused(refusal) => Self::Refused(refusal.clone()),
+            Self::Unknown => Self::Unknown,
+            Self::Failed(failure) => Self::Region(RegionError::Other(failure.to_string())),
+        }
+    }
 }
 
 /// Storage failure during a command.
@@ -186,6 +196,12 @@ pub enum Refusal {
     BackwardRange {
         /// Position of the range, from 0.
         position: usize,
+    },
+    /// The reservation has too many ranges.
+    #[error("a reservation may have {limit} ranges of reads, and as many of writes")]
+    TooManyRanges {
+        /// Most ranges of each kind.
+        limit: usize,
     },
     /// The range is unbounded, which is too dangerous for this request.
     #[error("an unbounded range cannot be destroyed: specify both bounds")]

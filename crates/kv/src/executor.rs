@@ -8,13 +8,16 @@
 //! for the metrics and the slow query log.
 
 mod admission;
+mod atomic;
 mod commit_wait;
 mod delete_range;
 mod flow_control;
 mod large_response;
 mod lock;
+mod lock_scan;
 mod pool_read;
 mod raw_snapshot;
+mod reserve;
 mod serializable;
 
 use std::collections::BTreeSet;
@@ -62,7 +65,9 @@ use crate::options::Options;
 use crate::range_journal::RangeJournalPort;
 use crate::raw::family::family;
 use crate::raw::layout::LegacyRawRelocation;
+use crate::reservations::Reservations;
 use crate::slow_query_log::{CommandTimer, SlowQuery, SlowQueryLog};
+use serializable::Validation;
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -113,6 +118,8 @@ struct Shared {
     router: Router,
     latches: Latches,
     concurrency: ConcurrencyManager,
+    reservations: Reservations,
+    atomic_queues: atomic::AtomicQueues,
     clock: Arc<dyn Clock>,
     pool: Arc<dyn BlockingPool>,
     admission: Admission,
@@ -165,6 +172,8 @@ impl Executor {
             router,
             latches: Latches::new(options.seed),
             concurrency: ConcurrencyManager::new(FutureTsCheck::new(timestamps, clock.clone())),
+            reservations: Reservations::default(),
+            atomic_queues: atomic::AtomicQueues::new(options.seed),
             slow_log: SlowQueryLog::new(clock.clone(), options.slow_query_threshold),
             clock,
             pool,
@@ -389,8 +398,11 @@ impl Executor {
     async fn execute_write<C: WriteCommand>(
         &self,
         ctx: &CommandContext,
-        command: C,
+        mut command: C,
     ) -> Result<C::Reply, Error> {
+        if command.waits_for_claims() && !self.shared.reservations.is_empty() {
+            Box::pin(self.shared.wait_for_claims(ctx, &mut command)).await?;
+        }
         let _admitted = self.shared.admit(ctx, command.class(), command.size()).await?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         if let Some(delay) = self.shared.throttle(ctx, command.size())? {
@@ -429,6 +441,7 @@ impl Executor {
     ) -> Result<C::Reply, Error> {
         let manager = &self.shared.concurrency;
         let until = self.shared.wait_deadline(ctx, COMMIT_WAIT_MAX);
+        let mut has_met_rival = false;
         loop {
             let latched = self.shared.latch_and_view(ctx, &command, timer).await?;
             let LatchedView { replica, view, latches } = latched;
@@ -442,18 +455,51 @@ impl Executor {
                     .await?;
                 continue;
             }
+            let validate = |reads: &[KeyRange]| self.shared.validate(reads, &view, start_ts);
+            // A command that registers makes its rivals wait, so among rivals it looks first.
+            let known = has_met_rival.then(|| validate(command.reads()));
+            let known =
+                known.filter(|it| matches!(it, Validation::Changed(_) | Validation::Wait(_)));
             let keys = command.latches(self.api()).into_vec();
+            let keys = if known.is_some() { Vec::new() } else { keys };
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
             let min_commit_ts = registration.min_commit_ts();
-            self.shared.limit_commit_ts(&mut command, min_commit_ts).await;
-            command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
+            let validation = match known {
+                Some(validation) => validation,
+                None => {
+                    self.shared.limit_commit_ts(&mut command, min_commit_ts).await;
+                    validate(command.reads())
+                }
+            };
+            let newer_write = match validation {
+                Validation::Unchanged => None,
+                Validation::Wait(applied) => {
+                    drop((registration, view, latches));
+                    has_met_rival = true;
+                    timer.enter_stage(CommandStage::View);
+                    let what = "an in-flight write of the keys that were read";
+                    self.shared.wait_for(ctx, applied, until, what).await?;
+                    continue;
+                }
+                Validation::Changed(write) => {
+                    command.fall_back_to_two_phases();
+                    Some(write)
+                }
+                Validation::Uncertain => {
+                    command.fall_back_to_two_phases();
+                    None
+                }
+            };
             let max_ts = min_commit_ts.prev();
             let outcome;
             (command, outcome) = match self.try_decide(ctx, &command, &view, max_ts) {
                 Some(outcome) => (command, outcome),
                 None => self.decide_blocking(ctx, command, &view, max_ts).await?,
             };
-            let Outcome { batch, reply } = outcome?;
+            let Outcome { batch, reply } = match newer_write {
+                Some(write) => command.refuse_changed(write, outcome?),
+                None => outcome?,
+            };
             C::visit_locks(&reply, &mut |lock| manager.on_lock_met(lock));
             self.shared.check_batch(&view, &batch)?;
             let commit_ts = C::acknowledged_ts(&reply);

@@ -18,6 +18,7 @@
 //! | `changes` | reads of committed changes, for the change feed |
 //! | [`latch`] | latches |
 //! | `lock_wait` | queues for locks, deadlock detection within the store |
+//! | `reservations` | priority of the oldest among rival transactions |
 //! | `memory_locks` | in-memory pessimistic locks |
 //! | [`max_ts`] | largest read timestamp |
 //! | `async_commit` | in-flight writes of async commit and 1PC |
@@ -71,6 +72,7 @@ pub mod options;
 pub mod orphans;
 pub mod range_journal;
 pub mod raw;
+mod reservations;
 pub mod safe_ts;
 mod slow_query_log;
 pub mod split;

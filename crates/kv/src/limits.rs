@@ -46,6 +46,27 @@ pub const SHORT_BATCH_MAX: usize = 16;
 /// times out, which some do after two seconds.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Time for which a released lock is kept for the waiter that has to request it again, as in TiKV.
+/// It covers a new timestamp and a statement; a client that does not return wastes it once.
+pub(crate) const LOCK_TURN: Duration = Duration::from_millis(20);
+
+/// Keys that a scan for free keys lists at first, and at most. It also locks no more at once.
+pub(crate) const LOCK_SCAN_KEYS: std::ops::RangeInclusive<usize> = 16..=1024;
+
+/// Bytes of locked pairs after which such a scan returns.
+pub(crate) const LOCK_SCAN_SIZE_MAX: usize = 1024 * 1024;
+
+/// Memory of all reservations of a store in bytes: for thousands of waiting transactions. Each
+/// write looks through them, and further ones back off as they do on other stores.
+pub(crate) const RESERVATIONS_SIZE_MAX: usize = 4 * 1024 * 1024;
+
+/// Most keys of a batch of atomic commits, counted for each transaction. It is decided within a
+/// few milliseconds.
+pub(crate) const ATOMIC_BATCH_KEYS_MAX: usize = 2_048;
+
+/// Most bytes of their keys and values, far below the size of a log entry.
+pub(crate) const ATOMIC_BATCH_SIZE_MAX: usize = 1024 * 1024;
+
 /// Longest wait of a read for an in-flight write below its timestamp, and of a calculated commit
 /// after an election. Both take milliseconds unless the region has lost its quorum or the scheduler
 /// is unavailable.

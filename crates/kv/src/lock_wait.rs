@@ -4,9 +4,12 @@
 //! released, the first waiter is woken and tries again, then the next one. There is no polling, and
 //! a release wakes a single waiter.
 //!
-//! **Fairness.** A newcomer may take the lock between the release and the woken waiter. This avoids
-//! a pause but makes the waiter wait again. A [forced](kiva_txn::PessimisticLock::is_forced) lock
-//! request is not overtaken: newcomers queue behind it once it is woken.
+//! **Fairness.** Waiters are ordered by their start timestamps, so a request that times out and
+//! comes again has its place back. No younger transaction overtakes a woken waiter.
+//!
+//! Unless its request is [forced](kiva_txn::PessimisticLock::is_forced), a woken waiter mostly gets
+//! a write conflict, and its client requests the lock again at a newer timestamp. The key is kept
+//! for it meanwhile ([`LockWaitHandle::keep_turn`]). If it does not return, all waiters may try.
 //!
 //! **Shared locks** are waited for until the last holder has gone. New shared requests queue behind
 //! a waiting exclusive one, which might starve otherwise.
@@ -29,6 +32,8 @@ use kiva_base::{EncodedKey, IgnorePoison, Key, Moment, RegionId, Timestamp, dead
 use kiva_engine::{Cf, Op, ops_of};
 use kiva_txn::lock::Lock;
 
+use crate::limits::{LOCK_TURN, LOCK_WAIT_MAX};
+
 /// Wait queues of one store. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct LockWaitQueues {
@@ -44,6 +49,19 @@ struct State {
     queues: BTreeMap<Bytes, LockWaitQueue>,
     /// Stored key of each wait, by transaction and ticket.
     waiting_txns: BTreeMap<(Timestamp, u64), Bytes>,
+    /// Free keys that are kept for a former waiter, with the end of that time. An entry stays
+    /// beyond it until the key is locked, so that the other waiters do not each get a turn.
+    turns: BTreeMap<Bytes, (Timestamp, Moment)>,
+}
+
+/// Reason for which a request must leave a free key to an older transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct OlderWaiter {
+    pub(crate) key: Key,
+    /// Transactions that get the lock first, as far as that is certain.
+    pub(crate) holders: Vec<Timestamp>,
+    /// Time at which the request has to look again, if no release will wake it.
+    pub(crate) until: Option<Moment>,
 }
 
 struct LockWaitQueue {
@@ -59,7 +77,6 @@ struct LockWaitQueue {
 struct LockWaiter {
     txn: Timestamp,
     ticket: u64,
-    is_forced: bool,
     is_shared: bool,
     tag: Bytes,
     is_woken: bool,
@@ -86,8 +103,6 @@ impl LockWaiter {
 /// Request to wait for a lock.
 pub(crate) struct LockWaitRequest {
     pub(crate) txn: Timestamp,
-    /// Set if newcomers must not overtake the request.
-    pub(crate) is_forced: bool,
     /// Set if the request is for a shared lock.
     pub(crate) is_shared: bool,
     /// Resource group tag of the statement.
@@ -116,7 +131,7 @@ impl LockWaitQueues {
         handle: Option<LockWaitHandle>,
         request: LockWaitRequest,
     ) -> Result<LockWaitHandle, Deadlock> {
-        let LockWaitRequest { txn, is_forced, is_shared, tag, region, key, holders, now } = request;
+        let LockWaitRequest { txn, is_shared, tag, region, key, holders, now } = request;
         let stored = key.encode().0;
         // A position in another queue is dropped here, before the mutex is taken.
         let handle = handle.filter(|handle| handle.stored == stored);
@@ -145,21 +160,20 @@ impl LockWaitQueues {
             queue.holder_changed_at = Some(now);
         }
         let handle = if let Some(handle) = handle {
-            // It has lost the lock to a newcomer, and keeps its place instead of starting again at
-            // the end.
             queue.waiter(handle.ticket).is_woken = false;
             handle
         } else {
-            queue.waiters.push_back(LockWaiter {
+            let place = queue.waiters.partition_point(|waiter| waiter.txn <= txn);
+            let waiter = LockWaiter {
                 txn,
                 ticket,
-                is_forced,
                 is_shared,
                 tag,
                 is_woken: false,
                 deadlock: None,
                 waker: None,
-            });
+            };
+            queue.waiters.insert(place, waiter);
             state.waiting_txns.insert((txn, ticket), stored.clone());
             LockWaitHandle { queues: self.clone(), txn, ticket, stored: stored.clone() }
         };
@@ -179,7 +193,7 @@ impl LockWaitQueues {
         txn: Timestamp,
         is_shared: bool,
         keys: impl FnOnce() -> Vec<EncodedKey>,
-    ) -> Option<(Key, Vec<Timestamp>)> {
+    ) -> Option<OlderWaiter> {
         let state = self.state();
         if state.queues.is_empty() {
             return None;
@@ -187,16 +201,47 @@ impl LockWaitQueues {
         keys().iter().find_map(|key| {
             let queue = state.queues.get(key.as_bytes())?;
             let first = queue.waiters.front()?;
-            if first.txn == txn {
+            if first.txn >= txn {
                 return None;
             }
+            let wait = |holders| OlderWaiter { key: queue.key.clone(), holders, until: None };
             if first.is_woken {
-                return first.is_forced.then(|| (queue.key.clone(), vec![first.txn]));
+                return Some(wait(vec![first.txn]));
             }
             // A holder is exempt: the exclusive waiter waits for it, so it would wait for itself.
             let joins = is_shared && !first.is_shared && !queue.holders.contains(&txn);
-            joins.then(|| (queue.key.clone(), queue.holders.clone()))
+            joins.then(|| wait(queue.holders.clone()))
         })
+    }
+
+    /// Returns the first of these keys that is kept for an older transaction.
+    pub(crate) fn kept_key<'k>(
+        &self,
+        txn: Timestamp,
+        mut keys: impl Iterator<Item = &'k Key>,
+        now: Moment,
+    ) -> Option<OlderWaiter> {
+        let state = self.state();
+        if state.turns.is_empty() {
+            return None;
+        }
+        keys.find_map(|key| {
+            let &(owner, until) = state.turns.get(key.encode().as_bytes())?;
+            // The owner may never return, so this wait is no edge of a deadlock.
+            let wait = || OlderWaiter { key: key.clone(), holders: Vec::new(), until: Some(until) };
+            (owner < txn && now < until).then(wait)
+        })
+    }
+
+    /// Notes that these keys are being locked, and so are kept for nobody.
+    pub(crate) fn end_turns<'k>(&self, keys: impl Iterator<Item = &'k Key>) {
+        let mut state = self.state();
+        if state.turns.is_empty() {
+            return;
+        }
+        for key in keys {
+            state.turns.remove(key.encode().as_bytes());
+        }
     }
 
     /// Wakes the waiters of locks that an applied batch has released.
@@ -337,6 +382,13 @@ impl LockWaitHandle {
 }
 
 impl LockWaitHandle {
+    /// Keeps the key for this waiter while its client requests the lock again.
+    pub(crate) fn keep_turn(&self, now: Moment) {
+        let turns = &mut self.queues.state().turns;
+        turns.retain(|_, (_, until)| now < *until + LOCK_WAIT_MAX);
+        turns.entry(self.stored.clone()).or_insert((self.txn, now + LOCK_TURN));
+    }
+
     /// Returns the time at which the lock last changed hands during this wait.
     pub(crate) fn holder_changed_at(&self) -> Option<Moment> {
         self.queues.state().queues.get(&self.stored)?.holder_changed_at

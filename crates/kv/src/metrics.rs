@@ -42,6 +42,9 @@ labels! {
         ScanLock = "kv_scan_lock",
         Prewrite = "kv_prewrite",
         Commit = "kv_commit",
+        /// Batch of transactions with atomic operations:
+        AtomicCommit = "kv_atomic_commit",
+        StampLocks = "kv_stamp_locks",
         PessimisticLock = "kv_pessimistic_lock",
         PessimisticRollback = "kv_pessimistic_rollback",
         Rollback = "kv_batch_rollback",

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use kiva_api::store::StatusAction;
+use kiva_api::store::{StampLocks, StatusAction};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
 use kiva_base::{Feature, Key, KeyRange, LockInfo, Timestamp};
@@ -128,6 +128,9 @@ command!(ScanLock => Vec<LockInfo>, max_version, |_this, check| check(KeyAccess:
 command!(Commit => KeyResult<Timestamp>, start_ts, |this, check| {
     check(KeyAccess::Keys(&this.keys))
 });
+command!(StampLocks => KeyResult<()>, start_ts, |this, check| {
+    check(KeyAccess::Keys(&this.keys))
+}, feature: |_| Some(Feature::TxnExtensions));
 command!(PessimisticLock => KeyResult<Vec<LockedKey>>, start_ts, |this, check| {
     this.keys.iter().try_for_each(|(key, _)| check(KeyAccess::Key(key)))
 }, locks: |reply: &Self::Reply, visit| lock_of(reply.as_ref().err(), visit),
@@ -157,6 +160,7 @@ write_command!(CheckStatus, kiva_txn::check_status);
 write_command!(CheckSecondaries, kiva_txn::check_secondaries);
 write_command!(Heartbeat, kiva_txn::heartbeat);
 write_command!(Cleanup, kiva_txn::cleanup);
+write_command!(StampLocks, kiva_txn::stamp_locks);
 
 // Accepted on a full disk, because a delete may need the lock first.
 write_command!(PessimisticLock, |view, this| match check_start_ts(this.start_ts, view) {
@@ -255,6 +259,10 @@ impl WriteCommand for Prewrite {
     fn frees_space(&self) -> bool {
         let brings = |op: &MutationOp| matches!(op, MutationOp::Put(_) | MutationOp::Insert(_));
         !self.mutations.iter().any(|mutation| brings(&mutation.op))
+    }
+
+    fn waits_for_claims(&self) -> bool {
+        true
     }
 
     fn calculates_commit_ts(&self) -> Option<Timestamp> {

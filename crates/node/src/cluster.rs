@@ -2,8 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::pin::pin;
 
-use futures_util::future::select;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, select};
 use kiva_client::{Client, ConnectError, Options};
 use kiva_net::{Dialer, Listener, LocalNetwork};
 use kiva_server_rpc::runtime::{BackgroundRuntime, random_seed};
@@ -19,11 +21,30 @@ use crate::servers::{ClusterListeners, ClusterOpenError, ServerCounts, Servers};
 /// A failed disk or a panic in one of its threads stops the cluster, but not the process. Its
 /// clients get errors, [`Cluster::failed`] resolves, and [`Cluster::close`] returns the failure.
 pub struct Cluster {
+    /// NB: Declared before the servers, which it needs while it is dropped.
+    clients: ClusterClients,
+    servers: Servers,
+    dialer: Dialer,
+}
+
+/// Client side of a cluster. Dropping it waits until the cluster's client has cleaned up its locks,
+/// which would otherwise delay the first accesses after the next opening.
+struct ClusterClients {
     client: Client,
     /// Runs the tasks and connections of all clients.
     runtime: BackgroundRuntime,
-    servers: Servers,
-    dialer: Dialer,
+    /// Resolves when the servers have failed, and no cleanup can succeed.
+    failed: Shared<BoxFuture<'static, ()>>,
+}
+
+impl Drop for ClusterClients {
+    fn drop(&mut self) {
+        let client = self.client.clone();
+        let failed = self.failed.clone();
+        self.runtime.block_on(async move {
+            select(pin!(client.close()), failed).await;
+        });
+    }
 }
 
 /// Kinds of servers, each with a range of addresses.
@@ -65,17 +86,19 @@ impl Cluster {
         runtime.block_on(select(servers.ready(), servers.failed()));
         let dialer = Dialer::Local(network);
         let client = connect(&runtime, &servers, &dialer, Options::default())?;
-        Ok(Self { client, runtime, servers, dialer })
+        let clients = ClusterClients { client, runtime, failed: servers.failed().shared() };
+        Ok(Self { clients, servers, dialer })
     }
 
     /// Returns the client of the cluster, which is the same as over the network.
     pub fn client(&self) -> Client {
-        self.client.clone()
+        self.clients.client.clone()
     }
 
     /// Returns a client with other options. Their API version is replaced by that of the cluster.
+    /// Await its [`Client::close`] before the cluster is closed.
     pub fn connect(&self, options: Options) -> Result<Client, ConnectError> {
-        connect(&self.runtime, &self.servers, &self.dialer, options)
+        connect(&self.clients.runtime, &self.servers, &self.dialer, options)
     }
 
     /// Resolves when the cluster has failed. It serves nothing from then on: close it to learn the
@@ -84,11 +107,11 @@ impl Cluster {
         self.servers.failed()
     }
 
-    /// Closes the cluster, and blocks until requests are answered and data is flushed. Returns the
-    /// failure of the cluster, if it had one.
+    /// Closes the cluster, and blocks until [its client](Self::client) is closed, requests are
+    /// answered and data is flushed. Returns the failure of the cluster, if it had one.
     pub fn close(self) -> Result<(), ClusterOpenError> {
-        let Self { client, runtime, servers, .. } = self;
-        drop((client, runtime));
+        let Self { clients, servers, .. } = self;
+        drop(clients);
         servers.close()
     }
 }
@@ -148,21 +171,24 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::open(directory.path()).unwrap();
         let client = cluster.client();
-        cluster.runtime.block_on(async move { client.raw().put("k", "v").await }).unwrap();
+        cluster.clients.runtime.block_on(async move { client.raw().put("k", "v").await }).unwrap();
         let options = Options { timeout: Duration::from_millis(500), ..Options::default() };
         let impatient = cluster.connect(options).unwrap();
 
         let supervisor = cluster.servers.stores().next().unwrap().monitor().supervisor();
         let task = supervisor.thread("a task", || panic!("a bug"));
         catch_unwind(AssertUnwindSafe(task)).unwrap_err();
-        cluster.runtime.block_on(cluster.failed());
-        cluster.runtime.block_on(async move { while impatient.raw().get("k").await.is_ok() {} });
+        cluster.clients.runtime.block_on(cluster.failed());
+        cluster
+            .clients
+            .runtime
+            .block_on(async move { while impatient.raw().get("k").await.is_ok() {} });
         let failure = cluster.close().unwrap_err().to_string();
         assert!(failure.starts_with("a task has failed"), "{failure}");
 
         let cluster = Cluster::open(directory.path()).unwrap();
         let client = cluster.client();
-        let value = cluster.runtime.block_on(async move { client.raw().get("k").await });
+        let value = cluster.clients.runtime.block_on(async move { client.raw().get("k").await });
         assert_eq!(value.unwrap(), Some("v".into()));
     }
 }

@@ -36,6 +36,28 @@ fn data_survives_until_the_next_opening() {
 }
 
 #[test]
+fn closing_and_dropping_leave_no_locks() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = Cluster::open(dir.path()).expect("a new cluster");
+    for end in [drop, |cluster: Cluster| cluster.close().expect("a clean stop")] {
+        let client = cluster.client();
+        block_on(async {
+            let mut txn = client.begin().await.expect("a timestamp");
+            // So many requests that most are still to be sent after the commit of the primary.
+            for number in 0..100 {
+                txn.put(format!("{number:04}").repeat(1_000), vec![0; 32 * 1024]);
+            }
+            txn.commit().await.expect("no conflict");
+        });
+        end(cluster);
+        cluster = Cluster::open(dir.path()).expect("the same cluster");
+        let client = cluster.client();
+        let now = block_on(client.timestamp()).expect("a timestamp");
+        assert_eq!(block_on(client.settle_transactions(now)), Ok(Vec::new()));
+    }
+}
+
+#[test]
 fn an_open_directory_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::open(dir.path()).expect("a new cluster");

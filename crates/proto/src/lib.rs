@@ -21,6 +21,7 @@
 //!               etcd's API
 //!  kivaetcdpb   records and messages behind it
 //!  kivapb       messages between Kiva's own processes
+//!  kivatxnpb    transactions and watches for clients without a library
 //!  metapb       stores, regions, peers
 //!  deadlock     wait-for entries of deadlock detection
 //! ```
@@ -130,6 +131,8 @@ packages! {
     keyspacepb,
     /// Messages between Kiva's own processes. Not part of the public protocol.
     kivapb,
+    /// Transaction service for every language.
+    kivatxnpb,
     /// Requests and responses of all commands to a store, and key errors.
     kvrpcpb,
     /// Key-value pairs shared by clients.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use kiva_api::store::{KvReply, KvRequest, RawBatchDelete, RawBatchPut};
+use kiva_api::store::{
+    ExtensionReply, ExtensionRequest, KvReply, KvRequest, RawBatchDelete, RawBatchPut,
+};
 use kiva_base::{RegionError, Timestamp};
 use kiva_client::rpc::{CallError, Context};
 use kiva_client::{ApiVersion, ReadFrom};
@@ -100,6 +102,29 @@ pub(crate) async fn execute(
         KvRequest::RawCompareAndSwap(it) => {
             KvReply::RawCompareAndSwap(Ok(executor.write(target, it).await?))
         }
+    })
+}
+
+/// Does the same for the requests that only Kiva's stores serve.
+pub(crate) async fn execute_extension(
+    executor: &Executor,
+    target: &CommandContext,
+    request: ExtensionRequest,
+) -> Result<ExtensionReply, Error> {
+    Ok(match request {
+        ExtensionRequest::Reserve(it) => {
+            ExtensionReply::Reserve(it.dispatch(executor, target).await?)
+        }
+        ExtensionRequest::AtomicCommit(it) => {
+            ExtensionReply::AtomicCommit(it.dispatch(executor, target).await?)
+        }
+        ExtensionRequest::StampLocks(it) => {
+            ExtensionReply::StampLocks(it.dispatch(executor, target).await?)
+        }
+        ExtensionRequest::LockScan(it) => {
+            ExtensionReply::LockScan(it.dispatch(executor, target).await?)
+        }
+        other => panic!("{} is not served here yet", other.name()),
     })
 }
 

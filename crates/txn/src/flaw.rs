@@ -67,6 +67,14 @@ pub enum TxnFlaw {
     FutureTsAccepted,
     /// A deletion of raw keys up to the end of a keyspace also empties the next keyspace.
     DeletionEntersNextKeyspace,
+    /// A repeated atomic commit is applied again.
+    AtomicRepeatsCommit,
+    /// A late atomic commit succeeds although its transaction was settled as rolled back.
+    AtomicIgnoresRollback,
+    /// An atomic operation misses the earlier transactions of its batch.
+    AtomicIgnoresEarlierOfBatch,
+    /// Writers do not wait for reservations.
+    ReservationsIgnored,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -95,7 +103,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 31] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -123,5 +131,9 @@ impl TxnFlaw {
         Self::NoCommitWait,
         Self::FutureTsAccepted,
         Self::DeletionEntersNextKeyspace,
+        Self::AtomicRepeatsCommit,
+        Self::AtomicIgnoresRollback,
+        Self::AtomicIgnoresEarlierOfBatch,
+        Self::ReservationsIgnored,
     ];
 }

@@ -133,6 +133,7 @@ pub mod limits;
 pub mod outcome;
 mod requirements;
 
+pub mod atomic_commit;
 pub mod batch_get;
 pub mod buffer_batch_get;
 pub mod check_secondaries;
@@ -152,6 +153,7 @@ pub mod rollback;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_lock;
+pub mod stamp_locks;
 pub mod validate;
 
 pub mod flaw;
@@ -159,6 +161,7 @@ pub mod gc;
 
 use kiva_base::Timestamp;
 
+pub use atomic_commit::{CommitBounds, atomic_commit};
 pub use batch_get::batch_get;
 pub use buffer_batch_get::buffer_batch_get;
 pub use check_secondaries::check_secondaries;
@@ -188,6 +191,7 @@ pub use rollback::rollback;
 pub use scan::{ScanStream, scan, visit_sizes};
 pub use scan_changes::{ChangeHints, scan_changes};
 pub use scan_lock::{scan_lock, visit_locks};
+pub use stamp_locks::stamp_locks;
 
 /// Returns `ts`, except for `MAX`, which never raises max-ts.
 pub fn raises_max_ts(ts: Timestamp) -> Option<Timestamp> {

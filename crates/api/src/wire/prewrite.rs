@@ -190,7 +190,7 @@ impl ReplyMessage for FlushResponse {
     }
 }
 
-fn encode_mutation(mutation: &Mutation) -> kvrpcpb::Mutation {
+pub(super) fn encode_mutation(mutation: &Mutation) -> kvrpcpb::Mutation {
     let (op, value) = match &mutation.op {
         MutationOp::Put(value) => (kvrpcpb::Op::Put, value.clone()),
         MutationOp::Delete => (kvrpcpb::Op::Del, Bytes::new()),
@@ -203,7 +203,7 @@ fn encode_mutation(mutation: &Mutation) -> kvrpcpb::Mutation {
     kvrpcpb::Mutation { op: op.into(), key: mutation.key.0.clone(), value, assertion }
 }
 
-fn decode_mutation(mutation: kvrpcpb::Mutation) -> KeyResult<Mutation> {
+pub(super) fn decode_mutation(mutation: kvrpcpb::Mutation) -> KeyResult<Mutation> {
     let op = match kvrpcpb::Op::try_from(mutation.op) {
         Ok(kvrpcpb::Op::Put) => MutationOp::Put(mutation.value),
         Ok(kvrpcpb::Op::Del) => MutationOp::Delete,

@@ -125,6 +125,10 @@ responses! {
     ResolveLockResponse: error = abort;
     CleanupResponse: error = abort;
     GcResponse: error = abort;
+    ReserveResponse: error = abort;
+    AtomicCommitResponse: error = abort;
+    StampLocksResponse: error = abort;
+    LockScanResponse: error = abort;
     PrewriteResponse: errors = aborts;
     FlushResponse: errors = aborts;
     PessimisticLockResponse: errors = aborts;

@@ -11,12 +11,32 @@ use crate::limits::{HEARTBEAT_INTERVAL, LOCK_TTL};
 use crate::multi_region::{MultiRegionCommand, ReplyError, to_keys};
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, unexpected_reply};
 
+/// Start of a transaction on this client's clock. The TTL of its locks counts from there.
+#[derive(Clone, Copy)]
+pub(crate) struct Began {
+    pub(crate) at: Moment,
+    /// Age at that moment of a transaction that has begun in another process.
+    pub(crate) age: Duration,
+}
+
+impl Began {
+    /// Returns the start of a transaction that begins now.
+    pub(crate) fn now(core: &ClientCore) -> Self {
+        Self { at: core.clock.now(), age: Duration::ZERO }
+    }
+
+    /// Returns the age of the transaction.
+    pub(crate) fn elapsed(self, core: &ClientCore) -> Duration {
+        core.clock.now().since(self.at) + self.age
+    }
+}
+
 /// Extends the TTL of a primary lock once.
 pub(crate) async fn send_heartbeat(
     core: &ClientCore,
     primary: &Bytes,
     start_ts: Timestamp,
-    began: Moment,
+    began: Began,
 ) {
     let command = KvRequest::Heartbeat(Heartbeat {
         primary: Key(primary.clone()),
@@ -31,8 +51,8 @@ pub(crate) async fn send_heartbeat(
 
 /// Converts a remaining lifetime to the TTL of a lock, which counts from the start of the
 /// transaction.
-pub(crate) fn lock_ttl_ms(core: &ClientCore, began: Moment, ttl: Duration) -> u64 {
-    (core.clock.now().since(began) + ttl).as_millis() as u64
+pub(crate) fn lock_ttl_ms(core: &ClientCore, began: Began, ttl: Duration) -> u64 {
+    (began.elapsed(core) + ttl).as_millis() as u64
 }
 
 /// Commits the secondaries of a committed transaction.

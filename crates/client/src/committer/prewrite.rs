@@ -7,26 +7,28 @@ use bytes::Bytes;
 use kiva_api::store::{CommitMode, KvReply, KvRequest, Prewrite};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::{ConflictReason, LockInfo};
-use kiva_base::{Key, KeyError, Moment, Timestamp};
+use kiva_base::{Key, KeyError, Timestamp};
 
-use super::cleanup::lock_ttl_ms;
+use super::cleanup::{Began, lock_ttl_ms};
 use super::retry_cause;
 use crate::error::CommitError;
 use crate::limits::{LARGE_LOCK_TTL, LOCK_TTL};
 use crate::multi_region::{MultiRegionCommand, ReplyError};
 use crate::own_writes::{PendingWrite, prewrite_of};
 use crate::region_request::{ClientCore, ClientRequestError, RetryState, unexpected_reply};
-use crate::resolver::resolve_or_wait;
+use crate::resolver::{Rivalry, resolve_or_wait};
 
 /// Locks keys and stores their new values with the locks.
 pub(crate) struct Prewriter<'c> {
     pub(crate) core: &'c ClientCore,
     pub(crate) primary: Bytes,
     pub(crate) start_ts: Timestamp,
-    pub(crate) began: Moment,
+    pub(crate) began: Began,
     pub(crate) for_update_ts: Timestamp,
     pub(crate) txn_size: u64,
     pub(crate) mode: CommitMode,
+    /// Rule for the locks of running transactions, unless the transaction is merely optimistic.
+    pub(crate) rivalry: Option<Rivalry>,
     /// Lower bound of the commit timestamp.
     pub(crate) min_commit_ts: Timestamp,
 }
@@ -49,9 +51,10 @@ impl Prewriter<'_> {
 
     /// True if a lock dooms this transaction. The owner of the lock started later, so it commits
     /// later: a write conflict for an optimistic transaction. Waiting would be useless, and a
-    /// deadlock if the owner waits for one of our locks.
+    /// deadlock if the owner waits for one of our locks. The exception is an owner that gives way.
     fn conflicts_with(&self, lock: &LockInfo) -> bool {
-        self.for_update_ts.is_zero() && lock.start_ts > self.start_ts
+        let outranks = self.rivalry.is_some_and(|rivalry| rivalry.outranks(lock));
+        self.for_update_ts.is_zero() && lock.start_ts > self.start_ts && !outranks
     }
 
     /// Error for a reply to another command, which says nothing about this one.
@@ -63,20 +66,21 @@ impl Prewriter<'_> {
             unexpected_reply().into()
         }
     }
+}
 
-    fn commit_error(&self, error: KeyError) -> CommitError {
-        match error {
-            KeyError::Conflict { reason: ConflictReason::SelfRolledBack, .. }
-            | KeyError::PessimisticLockLost { .. }
-            | KeyError::TooOld { .. }
-            | KeyError::TxnLockNotFound { .. } => CommitError::RolledBack(error),
-            KeyError::Conflict { .. } => CommitError::Conflict(error),
-            KeyError::AlreadyExist { key } => match self.core.txn.user(key.0) {
-                Ok(key) => CommitError::AlreadyExists(key),
-                Err(error) => CommitError::Malformed(error),
-            },
-            error => CommitError::Refused(error),
-        }
+/// Converts the refusal of a prewrite or of a one-phase commit.
+pub(super) fn commit_error(core: &ClientCore, error: KeyError) -> CommitError {
+    match error {
+        KeyError::Conflict { reason: ConflictReason::SelfRolledBack, .. }
+        | KeyError::PessimisticLockLost { .. }
+        | KeyError::TooOld { .. }
+        | KeyError::TxnLockNotFound { .. } => CommitError::RolledBack(error),
+        KeyError::Conflict { .. } => CommitError::Conflict(error),
+        KeyError::AlreadyExist { key } => match core.txn.user(key.0) {
+            Ok(key) => CommitError::AlreadyExists(key),
+            Err(error) => CommitError::Malformed(error),
+        },
+        error => CommitError::Refused(error),
     }
 }
 
@@ -128,7 +132,7 @@ impl MultiRegionCommand for Prewriter<'_> {
                     })));
                 }
                 KeyError::Locked(lock) => locks.push(*lock),
-                error => return Err(ReplyError::Failed(self.commit_error(error))),
+                error => return Err(ReplyError::Failed(commit_error(self.core, error))),
             }
         }
         Err(ReplyError::Locked(locks))

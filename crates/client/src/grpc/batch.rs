@@ -40,6 +40,9 @@ use crate::limits::{BATCH_COMMANDS_MAX, BATCH_IN_FLIGHT_MAX, BATCH_MESSAGE_SIZE}
 use crate::rpc::{CallError, Spawn};
 use crate::wire::malformed;
 
+/// Description of the response to a command that the store does not know.
+pub(super) const EMPTY_RESPONSE: &str = "an empty response";
+
 /// Interval of the timeout check. One timer serves all commands, because a timer per command would
 /// cost as much as sending it.
 const EXPIRY_INTERVAL: Duration = SAMPLE_INTERVAL;
@@ -165,7 +168,7 @@ impl Shared {
         for (id, response) in message.request_ids.into_iter().zip(message.responses) {
             // Expired commands have already been answered.
             if let Some(waiting) = state.pending.remove(&id) {
-                let response = response.cmd.ok_or(malformed("an empty response"));
+                let response = response.cmd.ok_or(malformed(EMPTY_RESPONSE));
                 let _ = waiting.answer.send(response);
             }
         }

@@ -6,8 +6,8 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use kiva_api::store::{
-    BroadcastStatus, ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall,
-    RawSnapshotReply, ScanChanges, SerializablePrewrite,
+    BroadcastStatus, ChangePage, ExtensionReply, ExtensionRequest, KeyResult, KvReply, KvRequest,
+    LargeTxnStatus, RawSnapshotCall, RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, IgnorePoison, RegionId, StoreId, Timestamp};
@@ -22,7 +22,7 @@ use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use kiva_proto::tikvpb::tikv_client::TikvClient;
 use tonic::Status;
 
-use super::batch::BatchStream;
+use super::batch::{BatchStream, EMPTY_RESPONSE};
 use super::leader::PinnedCluster;
 use super::transfer::TransferMonitor;
 use super::{call_error, channel};
@@ -31,7 +31,7 @@ use crate::limits::{BATCH_MESSAGE_SIZE, MESSAGE_SIZE_MAX};
 use crate::options::Wire;
 use crate::rpc::{CallError, Context, Spawn, StoreInfo, StorePort};
 use crate::wire::{encode_context, malformed};
-use kiva_api::wire::{EncodedRequest, decode_response};
+use kiva_api::wire::{EncodedRequest, ResponseError, decode_response};
 
 /// Connections to all stores called so far, by id.
 ///
@@ -96,29 +96,46 @@ impl GrpcStores {
         name: &'static str,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let outgoing = match outgoing {
+            EncodedRequest::Batched(request) => {
+                return self.send_batchable(store, request, name, timeout, KvReply::decode);
+            }
+            other => other,
+        };
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            let size = request_size(&outgoing);
+            connection.in_time(size, timeout, call_unary(connection.client(), outgoing, name)).await
+        })
+    }
+
+    /// Sends a command on a batch stream, or by a call of its own if it is large or there is none.
+    fn send_batchable<R: Send + 'static>(
+        &self,
+        store: &StoreInfo,
+        request: Request,
+        name: &'static str,
+        timeout: Duration,
+        decode: fn(Response) -> Result<R, ResponseError>,
+    ) -> BoxFuture<'static, Result<R, CallError>> {
         let connections = match self.connections_to(store) {
             Ok(connections) => connections,
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
-        let size = request_size(&outgoing);
+        let size = request.encoded_len();
         if size < BATCH_MESSAGE_SIZE
-            && matches!(outgoing, EncodedRequest::Batched(_))
             && let Some(stream) = connections.round_robin(&connections.streams)
-            && let EncodedRequest::Batched(request) = outgoing
         {
             let answer = stream.call(request, size, timeout);
-            return Box::pin(async move { Ok(KvReply::decode(answer.await?)?) });
+            return Box::pin(async move { Ok(decode(answer.await?)?) });
         }
         let Some(connection) = connections.round_robin(&connections.connections).cloned() else {
             let error = CallError::Unsent("no connection".into());
             return Box::pin(std::future::ready(Err(error)));
         };
-        let client = connection.client();
-        let called = match outgoing {
-            EncodedRequest::Batched(request) => call_batchable(client, request, name),
-            other => Box::pin(call_unary(client, other, name)),
-        };
-        Box::pin(async move { connection.in_time(size, timeout, called).await })
+        let called = call_batchable(connection.client(), request, name);
+        Box::pin(async move { Ok(decode(connection.in_time(size, timeout, called).await?)?) })
     }
 
     fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
@@ -215,6 +232,24 @@ impl StorePort for GrpcStores {
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let request = Request::Prewrite(request.encode(self.encode_context(context, timeout)));
         self.send_encoded(store, EncodedRequest::Batched(request), "KvPrewrite", timeout)
+    }
+
+    fn send_extension(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ExtensionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<ExtensionReply, CallError>> {
+        let name = request.name();
+        let request = request.encode(self.encode_context(context, timeout));
+        let reply = self.send_batchable(store, request, name, timeout, ExtensionReply::decode);
+        Box::pin(async move {
+            match reply.await {
+                Err(error) if error == malformed(EMPTY_RESPONSE) => Err(CallError::Unserved(name)),
+                reply => reply,
+            }
+        })
     }
 
     fn scan_changes(
@@ -334,7 +369,9 @@ async fn call_unary(
 ) -> Result<KvReply, CallError> {
     let failed = |status: Status| call_error(&status, name);
     match outgoing {
-        EncodedRequest::Batched(request) => call_batchable(client, request, name).await,
+        EncodedRequest::Batched(request) => {
+            Ok(KvReply::decode(call_batchable(client, request, name).await?)?)
+        }
         EncodedRequest::RawGetTtl(request) => {
             let response = client.raw_get_key_ttl(request).await.map_err(failed)?;
             Ok(KvReply::RawGetTtl(decode_response(response.into_inner())?))
@@ -355,7 +392,7 @@ fn call_batchable(
     mut client: TikvClient<Http2Channel>,
     request: Request,
     name: &'static str,
-) -> BoxFuture<'static, Result<KvReply, CallError>> {
+) -> BoxFuture<'static, Result<Response, CallError>> {
     macro_rules! calls {
         ($($name:ident: $access:ident, $memory:ident $(, batch $variant:ident)?
             => $method:ident($request:ty) -> $response:ty;)*) => {
@@ -363,7 +400,7 @@ fn call_batchable(
                 $($(Request::$variant(request) => Box::pin(async move {
                     let called = client.$method(request).await;
                     let response = called.map_err(|status| call_error(&status, name))?;
-                    Ok(KvReply::decode(Response::$variant(response.into_inner()))?)
+                    Ok(Response::$variant(response.into_inner()))
                 }),)?)*
                 _ => Box::pin(async { Err(malformed("the kind of a request")) }),
             }

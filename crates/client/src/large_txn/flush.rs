@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_api::store::{CommitMode, Heartbeat, KvReply, KvRequest, LargeTxnStatus, MutationOp};
-use kiva_base::{Key, KeyError, Moment, Timestamp};
+use kiva_base::{Key, KeyError, Timestamp};
 use tracing::Instrument;
 
 use super::resolve::{broadcast_status, commit_secondaries, roll_back};
-use crate::committer::{Prewriter, lock_ttl_ms};
+use crate::committer::{Began, Prewriter, lock_ttl_ms};
 use crate::error::CommitError;
 use crate::limits::{HEARTBEAT_INTERVAL, LARGE_LOCK_TTL};
 use crate::multi_region::{group_by_region, send_batches};
@@ -31,7 +31,7 @@ pub(super) struct Flusher {
 pub(super) struct LargeTxn {
     pub(super) core: Arc<ClientCore>,
     pub(super) start_ts: Timestamp,
-    began: Moment,
+    began: Began,
     /// Reason why the transaction cannot be committed.
     failure: OnceLock<CommitError>,
 }
@@ -54,7 +54,7 @@ struct FlushState {
 }
 
 impl Flusher {
-    pub(super) fn new(core: Arc<ClientCore>, start_ts: Timestamp, began: Moment) -> Self {
+    pub(super) fn new(core: Arc<ClientCore>, start_ts: Timestamp, began: Began) -> Self {
         let txn = LargeTxn { core, start_ts, began, failure: OnceLock::new() };
         Self { txn: Arc::new(txn), state: None }
     }
@@ -165,7 +165,7 @@ impl Flusher {
         if let Some(FlushState { span, .. }) = self.state.take() {
             let txn = self.txn.clone();
             let work = async move { commit_secondaries(&txn, &span, commit_ts).await };
-            self.txn.core.spawn.spawn(Box::pin(work));
+            self.txn.core.spawn_cleanup(Box::pin(work));
         }
     }
 }
@@ -181,7 +181,7 @@ impl Drop for Flusher {
                 }
                 roll_back(&txn, &primary, &span).await;
             };
-            self.txn.core.spawn.spawn(Box::pin(work));
+            self.txn.core.spawn_cleanup(Box::pin(work));
         }
     }
 }
@@ -209,6 +209,7 @@ impl FlushTask {
             // once.
             txn_size: u64::MAX,
             mode: CommitMode::Large { generation: self.generation },
+            rivalry: None,
             // Not zero, so that a reader can push it instead of waiting.
             min_commit_ts: self.txn.start_ts.next(),
         };

@@ -13,7 +13,9 @@
 
 use std::sync::Arc;
 
-use kiva_api::store::{CommitMode, KvReply, KvRequest, SerializablePrewrite};
+use kiva_api::store::{
+    CommitMode, ExtensionReply, ExtensionRequest, KvReply, KvRequest, SerializablePrewrite,
+};
 use kiva_base::{Moment, Peer, RegionError};
 use tracing::Instrument;
 use tracing::field::Empty;
@@ -67,6 +69,33 @@ impl ClientCore {
             }
         }
         self.call_store(&route.store, &context, command, retry).await
+    }
+
+    /// Sends a request that only Kiva's stores serve to the leader of a region, once.
+    pub(crate) async fn call_extension(
+        &self,
+        route: &Route,
+        request: &ExtensionRequest,
+        retry: &mut RetryState,
+    ) -> Result<ExtensionReply, CallError> {
+        let began = self.clock.now();
+        let timeout = CALL_TIMEOUT.min(retry.backoff.remaining(began));
+        let span = tracing::debug_span!(
+            "attempt",
+            command = request.name(),
+            region = route.region.id.get(),
+            store = route.store.id.get(),
+            attempt = retry.backoff.attempts() + 1,
+            outcome = Empty,
+        );
+        let context = route.leader_context(&self.txn, retry);
+        let result = self.stores.send_extension(&route.store, &context, request, timeout);
+        let result = result.instrument(span.clone()).await;
+        if !span.is_disabled() {
+            span.record("outcome", outcome(&result));
+        }
+        self.note_answer(&result, began + timeout, retry);
+        result
     }
 
     async fn call_store(
@@ -166,7 +195,7 @@ impl ClientCore {
 
 /// Result of an attempt for the tracing span. Error texts of stores are left out because they may
 /// contain keys.
-fn outcome(result: &Result<KvReply, CallError>) -> String {
+fn outcome<R>(result: &Result<R, CallError>) -> String {
     match result {
         Ok(_) => "answered".to_owned(),
         Err(CallError::Region(RegionError::Other(_))) => "refused".to_owned(),

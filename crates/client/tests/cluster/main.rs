@@ -5,18 +5,23 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod async_commit;
+mod atomic;
 mod crash;
 mod former_ports;
 mod gc_barrier;
 mod large;
+mod locking;
 mod locks;
 mod lost_answers;
 mod progress;
 mod raw;
 mod replicas;
 mod resolver;
+mod rivals;
 mod routing;
 mod serializable;
+mod settle;
 mod sockets;
+mod stream;
 mod tracing_spans;
 mod transaction;

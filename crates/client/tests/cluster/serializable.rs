@@ -108,7 +108,7 @@ fn a_store_is_asked_to_validate_all_reads_or_none() {
 }
 
 #[test]
-fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
+fn run_repeats_after_a_conflict_but_not_after_an_error_or_a_lost_answer() {
     let world = World::txn(&[]);
     let client = world.client();
     let attempts = std::cell::Cell::new(0);
@@ -133,10 +133,11 @@ fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
     for _ in 0..1000 {
         world.fault("KvCommit", CallFault::LoseAfter);
     }
-    let unknown = world.run(client.run(Serializable, async |txn| {
+    let settled = world.run(client.run(Serializable, async |txn| {
         attempts.update(|it| it + 1);
         txn.delete("a");
         Ok(())
     }));
-    assert_eq!((unknown.unwrap_err().is_unknown(), attempts.get()), (true, 3));
+    settled.unwrap();
+    assert_eq!((world.pairs(9).len(), attempts.get()), (1, 3));
 }

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
-use kiva_base::Timestamp;
 use kiva_base::error::KeyError;
+use kiva_base::{Key, Moment, Timestamp};
 use kiva_txn::{BatchGet, Outcome, PessimisticLock};
 
 use super::{Executor, LatchedView};
 use crate::admission::AdmissionClass;
 use crate::command::{Command, CommandContext, WriteCommand};
 use crate::error::Error;
-use crate::lock_wait::{LockWaitHandle, LockWaitRequest};
+use crate::lock_wait::{LockWaitHandle, LockWaitRequest, OlderWaiter};
 use crate::metrics::CommandStage;
 
 impl Executor {
-    /// Acquires pessimistic locks. Waits for locks of other transactions in order of arrival, up to
+    /// Acquires pessimistic locks. Waits for locks of other transactions in order of age, up to
     /// `timeout`; then returns the blocking lock.
     pub fn lock(
         &self,
@@ -36,7 +36,10 @@ impl Executor {
         timeout: Duration,
     ) -> Result<<PessimisticLock as Command>::Reply, Error> {
         let until = self.shared.wait_deadline(ctx, timeout);
-        let mut handle = None;
+        if !self.shared.reservations.is_empty() {
+            Box::pin(self.shared.wait_for_claims(ctx, &mut command)).await?;
+        }
+        let mut handle: Option<LockWaitHandle> = None;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         loop {
             let admitted = self.shared.admit(ctx, AdmissionClass::Write, 0).await?;
@@ -57,18 +60,31 @@ impl Executor {
             PessimisticLock::visit_locks(&reply, &mut |lock| {
                 self.shared.concurrency.on_lock_met(lock)
             });
-            let left = until.since(self.clock().now());
+            let now = self.clock().now();
             let queues = self.shared.concurrency.lock_waits();
+            let keys = || command.keys.iter().map(|(key, _)| key);
+            let is_outdated = matches!(reply, Err(KeyError::Conflict { .. }));
             let blocked_by = match &reply {
-                _ if left.is_zero() => None,
-                Err(KeyError::Locked(lock)) => Some((lock.key.clone(), lock.holders())),
-                Ok(_) if handle.is_none() => {
-                    let keys = || command.latches(self.api()).into_vec();
-                    queues.blocking_waiter(command.start_ts, command.is_shared, keys)
-                }
-                _ => None,
+                _ if now >= until => None,
+                Err(KeyError::Locked(lock)) => Some(OlderWaiter {
+                    key: lock.key.clone(),
+                    holders: lock.holders(),
+                    until: None,
+                }),
+                Err(_) if !is_outdated => None,
+                _ if handle.is_some() => queues.kept_key(command.start_ts, keys(), now),
+                Err(_) => None,
+                Ok(_) => queues.kept_key(command.start_ts, keys(), now).or_else(|| {
+                    let stored = || command.latches(self.api()).into_vec();
+                    queues.blocking_waiter(command.start_ts, command.is_shared, stored)
+                }),
             };
-            let Some((key, holders)) = blocked_by else {
+            let Some(OlderWaiter { key, holders, until: turn_end }) = blocked_by else {
+                match &handle {
+                    _ if reply.is_ok() => queues.end_turns(keys()),
+                    Some(handle) if is_outdated => handle.keep_turn(now),
+                    _ => {}
+                }
                 timer.enter_stage(CommandStage::Replication);
                 match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
                     None => {}
@@ -83,13 +99,12 @@ impl Executor {
             };
             let request = LockWaitRequest {
                 txn: command.start_ts,
-                is_forced: command.is_forced,
                 is_shared: command.is_shared,
                 tag: command.tag.clone(),
                 region: view.region.id,
                 key,
                 holders,
-                now: self.clock().now(),
+                now,
             };
             let queued = queues.enqueue(handle.take(), request);
             // The latches are released only now: after the waiter is queued, and before the holder
@@ -101,9 +116,10 @@ impl Executor {
             };
             let _admitted = self.shared.admission.admit(AdmissionClass::LockWait)?;
             timer.enter_stage(CommandStage::LockWait);
+            let left = turn_end.map_or(until, |end| end.min(until)).since(now);
             match select(pin!(waiting.woken()), self.clock().sleep(left)).await {
-                // It waited for another waiter with priority, and now tries again.
-                Either::Right(_) if reply.is_ok() => continue,
+                // It waited for an older waiter, and now tries again.
+                Either::Right(_) if reply.is_ok() || is_outdated => continue,
                 Either::Right(_) => return Ok(self.lock_wait_timeout(waiting, reply)),
                 Either::Left(_) => {}
             }
@@ -111,6 +127,60 @@ impl Executor {
                 return Ok(Err(KeyError::Deadlock(Box::new(deadlock))));
             }
         }
+    }
+
+    /// Waits in the queue of a key until its lock is released, without taking it. Returns false if
+    /// that has not happened by `until`.
+    pub(super) async fn wait_for_unlock(
+        &self,
+        ctx: &CommandContext,
+        txn: Timestamp,
+        key: &Key,
+        until: Moment,
+    ) -> Result<bool, Error> {
+        // Kept until the key is seen to be free. Dropping it wakes the next waiter, so under a new
+        // lock the waiters would wake each other without end.
+        let mut handle = None;
+        while self.clock().now() < until {
+            // Decided but never proposed: it only shows the lock, under the latch.
+            let probe = PessimisticLock {
+                keys: vec![(key.clone(), Default::default())],
+                start_ts: txn,
+                for_update_ts: txn,
+                ..PessimisticLock::default()
+            };
+            let mut timer = self.shared.slow_log.time(ctx, &probe, CommandStage::Latches);
+            let LatchedView { view, latches, .. } =
+                self.shared.latch_and_view(ctx, &probe, &mut timer).await?;
+            let outcome = match self.try_decide(ctx, &probe, &view, Timestamp::ZERO) {
+                Some(outcome) => outcome?,
+                None => self.decide_blocking(ctx, probe, &view, Timestamp::ZERO).await?.1?,
+            };
+            let lock = match outcome.reply {
+                Err(KeyError::Locked(lock)) => lock,
+                // The transaction has ended, or has locks of its own: no release changes that.
+                Err(KeyError::Abort(_)) => return Ok(false),
+                Ok(_) if outcome.batch.is_empty() => return Ok(false),
+                _ => return Ok(true),
+            };
+            let now = self.clock().now();
+            let request = LockWaitRequest {
+                txn,
+                is_shared: false,
+                tag: Default::default(),
+                region: view.region.id,
+                key: key.clone(),
+                holders: lock.holders(),
+                now,
+            };
+            let queued = self.shared.concurrency.lock_waits().enqueue(handle.take(), request);
+            drop((view, latches));
+            let Ok(waiting) = queued else { return Ok(false) };
+            timer.enter_stage(CommandStage::LockWait);
+            let woken = pin!(handle.insert(waiting).woken());
+            select(woken, self.clock().sleep(until.since(now))).await;
+        }
+        Ok(false)
     }
 
     /// Returns the reply after a lock wait timed out. If the lock changed hands recently the reply

@@ -10,13 +10,19 @@
 //!
 //! That holds for a two-phase write only if the scheduler has reached the commit timestamp before
 //! the checks. So if another client's read has raised it, the store asks the scheduler first.
+//!
+//! A transaction that finds a newer write is refused and locks nothing. One that finds a write in
+//! flight waits for it. Only in doubt it falls back to two phases, whose locks obstruct its rivals.
 
+use futures_channel::oneshot;
 use kiva_api::store::{Prewrite, SerializablePrewrite};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Feature, Key, KeyRange, LockInfo, Region, Timestamp};
+use kiva_base::error::ConflictReason;
+use kiva_base::{Feature, Key, KeyError, KeyRange, LockInfo, Timestamp};
 use kiva_engine::without_disk_reads;
+use kiva_raftstore::router::ReadView;
 use kiva_txn::flaw::{self, TxnFlaw};
-use kiva_txn::validate::{are_unchanged, records_of};
+use kiva_txn::validate::{NewerWrite, ReadCheck, check_reads, records_of};
 use kiva_txn::{Outcome, StoredTs};
 
 use super::{Shared, covers_range};
@@ -24,33 +30,66 @@ use crate::command::{Command, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::metrics::CommandKind;
 
+/// Result of the validation of a transaction's reads.
+pub(super) enum Validation {
+    /// They are all in the region, and certainly as they were at the start.
+    Unchanged,
+    /// One of them has changed.
+    Changed(NewerWrite),
+    /// One of them is being written, until this completes.
+    Wait(oneshot::Receiver<()>),
+    /// Only the client can tell.
+    Uncertain,
+}
+
 impl Shared {
-    /// Returns true if these ranges are in the region, and certainly as they were at `start_ts`.
-    pub(super) fn are_unchanged(
+    /// Compares these ranges with their state at `start_ts`.
+    pub(super) fn validate(
         &self,
         reads: &[KeyRange],
-        region: &Region,
+        view: &ReadView,
         start_ts: Timestamp,
-    ) -> bool {
+    ) -> Validation {
+        if reads.is_empty() {
+            return Validation::Unchanged;
+        }
+        if reads.len() > SerializablePrewrite::READS_MAX {
+            return Validation::Uncertain;
+        }
         let stored = |range: &KeyRange| {
             let [start, end] = [range.start(), range.end()].map(|it| Key(it.clone()));
             let range = self.api.stored_range(KeyMode::Txn, &start, &end)?;
             // Bloom filters apply only to a range whose bounds have the same key.
             let is_single = end.0.strip_suffix(&[0]) == Some(&start.0);
             let range = if is_single { records_of(range.start())? } else { range };
-            let is_written = self.concurrency.in_flight().has_others(&range, start_ts)
-                && !flaw::has(TxnFlaw::ValidationIgnoresInFlight);
-            (covers_range(region, &range) && !is_written).then_some(range)
+            covers_range(&view.region, &range).then_some(range)
         };
-        let Some(ranges) = reads.iter().map(stored).collect::<Option<Vec<_>>>() else {
-            return false;
-        };
+        let ranges = Vec::from_iter(reads.iter().filter_map(stored));
+        let in_flight = self.concurrency.in_flight();
+        let rival = ranges.iter().find_map(|range| in_flight.other_write(range, start_ts));
+        let rival = rival.filter(|_| !flaw::has(TxnFlaw::ValidationIgnoresInFlight));
         // NB: the command's own snapshot may lack a write that has just ceased to be in flight.
         let snapshot = self.router.engine().snapshot();
-        matches!(
-            without_disk_reads(|| are_unchanged(&*snapshot, &ranges, start_ts)),
-            Some(Ok(true))
-        )
+        let checked = without_disk_reads(|| check_reads(&*snapshot, &ranges, start_ts));
+        match (checked, rival) {
+            (Some(Ok(ReadCheck::Changed(write))), _) => Validation::Changed(write),
+            (_, Some(applied)) => Validation::Wait(applied),
+            (Some(Ok(ReadCheck::Unchanged)), None)
+                if ranges.len() == reads.len()
+                    && !self.may_have_import(&ranges, view, start_ts) =>
+            {
+                Validation::Unchanged
+            }
+            _ => Validation::Uncertain,
+        }
+    }
+
+    /// Returns true if an import may have added versions below `start_ts` since they were read. No
+    /// record shows that, and a leader knows only the imports of its own term.
+    fn may_have_import(&self, ranges: &[KeyRange], view: &ReadView, start_ts: Timestamp) -> bool {
+        let imports = self.concurrency.late_imports();
+        !self.concurrency.has_led_since(view.region.id, start_ts)
+            || ranges.iter().any(|range| imports.missed(range, start_ts, start_ts).is_some())
     }
 }
 
@@ -104,6 +143,10 @@ impl WriteCommand for SerializablePrewrite {
         self.prewrite.frees_space()
     }
 
+    fn waits_for_claims(&self) -> bool {
+        true
+    }
+
     fn calculates_commit_ts(&self) -> Option<Timestamp> {
         Some(self.prewrite.start_ts)
     }
@@ -113,13 +156,27 @@ impl WriteCommand for SerializablePrewrite {
         !self.reads.is_empty() && commit_ts.prev() > self.prewrite.min_commit_ts
     }
 
-    fn validate_reads(&mut self, are_unchanged: &dyn Fn(&[KeyRange]) -> bool) {
-        let Self { prewrite, reads } = self;
-        // A pessimistic lock can raise the commit timestamp beyond max-ts.
-        let is_eligible = prewrite.for_update_ts.is_zero() && reads.len() <= Self::READS_MAX;
-        if !(is_eligible && are_unchanged(reads)) {
-            self.fall_back_to_two_phases();
+    fn reads(&self) -> &[KeyRange] {
+        &self.reads
+    }
+
+    fn refuse_changed(
+        &self,
+        write: NewerWrite,
+        decided: Outcome<Self::Reply>,
+    ) -> Outcome<Self::Reply> {
+        // A repetition succeeds without a write. The newer record may be its own.
+        if decided.reply.is_ok() && decided.batch.is_empty() {
+            return decided;
         }
+        Outcome::refused(vec![KeyError::Conflict {
+            start_ts: self.prewrite.start_ts,
+            conflict_start_ts: write.start_ts,
+            conflict_commit_ts: write.commit_ts,
+            key: write.key,
+            primary: self.prewrite.primary.clone(),
+            reason: ConflictReason::RcCheckTs,
+        }])
     }
 
     fn fall_back_to_two_phases(&mut self) {
@@ -133,6 +190,12 @@ impl WriteCommand for SerializablePrewrite {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
-        self.prewrite.decide(view)
+        if self.prewrite.for_update_ts.is_zero() {
+            return self.prewrite.decide(view);
+        }
+        // A pessimistic lock can raise the commit timestamp beyond that of the validation.
+        let mut in_two_phases = self.clone();
+        in_two_phases.fall_back_to_two_phases();
+        in_two_phases.prewrite.decide(view)
     }
 }

@@ -12,7 +12,6 @@ fn region() -> RegionId {
 fn wait_request(txn: u64, holder: u64, key: &'static str) -> LockWaitRequest {
     LockWaitRequest {
         txn: Timestamp(txn),
-        is_forced: false,
         is_shared: false,
         tag: Bytes::new(),
         region: region(),
@@ -132,20 +131,37 @@ fn a_wait_in_a_deadlock_across_stores_is_ended() {
 }
 
 #[test]
-fn a_forced_lock_request_is_not_overtaken() {
+fn waiters_go_by_age_and_only_an_older_transaction_overtakes_a_woken_one() {
     let waits = LockWaitQueues::default();
     let keys = || vec![Key::from("j").encode(), Key::from("k").encode()];
-    let next = |txn| waits.blocking_waiter(Timestamp(txn), false, keys);
-    let first = waits
-        .enqueue(None, LockWaitRequest { is_forced: true, ..wait_request(2, 1, "k") })
-        .expect("no deadlock");
-    let second = wait(&waits, 3, 1, "k");
+    let next = |txn| waits.blocking_waiter(Timestamp(txn), false, keys).map(|it| it.holders);
+    let younger = wait(&waits, 5, 1, "k");
+    let older = wait(&waits, 3, 1, "k");
     assert_eq!(next(9), None, "the waiter has not been woken");
     release(&waits, "k");
-    assert!(is_woken(&first));
-    assert_eq!(next(9), Some(("k".into(), vec![Timestamp(2)])));
-    assert_eq!(next(2), None, "the waiter itself");
-    drop(first);
-    assert!(is_woken(&second));
-    assert_eq!(next(9), None, "the second request is not forced");
+    assert!(is_woken(&older) && !is_woken(&younger));
+    assert_eq!(next(9), Some(vec![Timestamp(3)]));
+    assert_eq!([next(3), next(2)], [None, None]);
+    drop(older);
+    assert!(is_woken(&younger));
+    assert_eq!(next(9), Some(vec![Timestamp(5)]));
+}
+
+#[test]
+fn a_key_is_kept_for_one_waiter_that_has_to_come_again() {
+    let waits = LockWaitQueues::default();
+    let keys = [Key::from("k")];
+    let start = Moment::default();
+    let is_kept = |txn, now| waits.kept_key(Timestamp(txn), keys.iter(), now).is_some();
+    wait(&waits, 3, 1, "k").keep_turn(start);
+    assert_eq!([2, 3, 4].map(|txn| is_kept(txn, start)), [false, false, true]);
+
+    // It has not returned. A turn for each of the others would add up to a long pause.
+    let later = start + LOCK_TURN;
+    wait(&waits, 4, 1, "k").keep_turn(later);
+    assert!(!is_kept(5, later));
+
+    waits.end_turns(keys.iter());
+    wait(&waits, 5, 4, "k").keep_turn(later);
+    assert!(is_kept(6, later));
 }

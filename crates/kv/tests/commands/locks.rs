@@ -96,6 +96,44 @@ fn forced_lock_requests_are_granted_in_order_of_arrival() {
     }
 }
 
+/// A waiter that is not forced gets a write conflict after the holder's commit, and its client has
+/// to request the lock again.
+#[test]
+fn a_waiter_keeps_its_place_while_its_client_requests_the_lock_again() {
+    let store = Store::new();
+    let request = |txn, for_update_ts| {
+        let for_update_ts = Timestamp(for_update_ts);
+        let command = PessimisticLock { for_update_ts, ..lock_request("k", txn) };
+        Box::pin(store.executor.lock(&store.ctx, command, LOCK_WAIT_MAX))
+    };
+    let waits = |txn| store.executor.lock_waits().iter().any(|wait| wait.txn == Timestamp(txn));
+    let start_waiting = |txn| {
+        let mut future = request(txn, 5);
+        while !waits(txn) {
+            assert!(future.as_mut().now_or_never().is_none(), "the key is locked");
+            thread::yield_now();
+        }
+        future
+    };
+    let put = kiva_txn::MutationOp::Put("v".into());
+    store.write(requests::prewrite(&[("k", put)], 1)).expect("the store works").expect("no lock");
+    let mut younger = start_waiting(3);
+    let older = start_waiting(2);
+    let commit =
+        Commit { keys: vec!["k".into()], start_ts: Timestamp(1), commit_ts: Timestamp(10) };
+    store.write(commit).expect("the store works").expect("it has the lock");
+
+    assert!(matches!(block_on(older), Ok(Err(KeyError::Conflict { .. }))));
+    let mut newcomer = request(11, 11);
+    // The clock stands still, so the turn does not end.
+    for _ in 0..1_000 {
+        assert!(younger.as_mut().now_or_never().is_none(), "the younger waiter tries too early");
+        assert!(newcomer.as_mut().now_or_never().is_none(), "a newcomer has taken the lock");
+        thread::yield_now();
+    }
+    block_on(request(2, 12)).expect("the store works").expect("the key was kept");
+}
+
 /// The transaction that closes the cycle fails, and the other one continues.
 #[test]
 fn of_two_deadlocked_transactions_one_is_refused() {

@@ -1,5 +1,6 @@
 //! One-phase commit of serializable transactions: the store commits only if the reads are certainly
-//! unchanged. Otherwise it locks the keys, and the client repeats the reads.
+//! unchanged, and refuses the transaction if they have certainly changed. Otherwise it locks the
+//! keys, and the client repeats the reads.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
@@ -7,13 +8,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use kiva_api::store::SerializablePrewrite;
+use kiva_base::error::ConflictReason;
 use kiva_base::{KeyError, KeyRange, RegionError, Timestamp, successor};
 use kiva_kv::limits::VALUE_SIZE_MAX;
 use kiva_kv::{ApiVersion, Command, Error, Refusal, WriteCommand};
-use kiva_txn::{CommitMode, Get, MutationOp, Prewrite};
+use kiva_txn::{CommitMode, Get, MutationOp, Prewrite, Rollback};
 
 use crate::async_commit::deliver_timestamp;
 use crate::requests::prewrite;
+use crate::txn::import::import;
 use crate::write_stall::stalled_store;
 
 /// First timestamp that a leader gets from the scheduler.
@@ -22,22 +25,30 @@ const ELECTED: u64 = 10;
 /// Records that one validation reads at most.
 const RECORDS_MAX: usize = 1024;
 
-/// Result of a prewrite that meets no conflict.
+/// Result of a prewrite that meets no write conflict.
 #[derive(Debug, PartialEq, Eq)]
 enum Prewritten {
     CommittedAt(u64),
     OnlyLocked,
+    ReadChanged,
 }
 
-use Prewritten::{CommittedAt, OnlyLocked};
+use Prewritten::{CommittedAt, OnlyLocked, ReadChanged};
 use futures_executor::block_on;
 use kiva_testkit::stepped::ThreadedStore as Store;
 
 impl Prewritten {
     fn of(reply: Result<<Prewrite as Command>::Reply, Error>) -> Self {
-        match reply.expect("the store works").expect("no conflict").one_pc_commit_ts {
-            Timestamp::ZERO => OnlyLocked,
-            commit_ts => CommittedAt(commit_ts.0),
+        match reply
+            .expect("the store works")
+            .as_ref()
+            .map(|it| it.one_pc_commit_ts)
+            .map_err(Vec::as_slice)
+        {
+            Ok(Timestamp::ZERO) => OnlyLocked,
+            Ok(commit_ts) => CommittedAt(commit_ts.0),
+            Err([KeyError::Conflict { reason: ConflictReason::RcCheckTs, .. }]) => ReadChanged,
+            Err(errors) => panic!("unexpected refusal: {errors:?}"),
         }
     }
 }
@@ -115,9 +126,40 @@ fn exists(store: &Store, key: &'static str, version: u64) -> Result<bool, KeyErr
 fn write_skew_within_a_region_commits_only_the_first_transaction() {
     let store = leader();
     assert_eq!(commit(&store, serializable(&[single("b")], "a", 20)), CommittedAt(21));
-    assert_eq!(commit(&store, serializable(&[single("a")], "b", 19)), OnlyLocked);
+    assert_eq!(commit(&store, serializable(&[single("a")], "b", 19)), ReadChanged);
     assert_eq!(exists(&store, "a", 30), Ok(true));
-    assert!(matches!(exists(&store, "b", 30), Err(KeyError::Locked(_))));
+    assert_eq!(exists(&store, "b", 30), Ok(false), "the loser has locked nothing");
+}
+
+#[test]
+fn a_loser_locks_nothing_even_if_some_of_its_reads_are_elsewhere() {
+    let store = leader_of("", "m");
+    write_keys(&store, &["a"], 20);
+    assert_eq!(commit(&store, serializable(&[single("z"), single("a")], "b", 19)), ReadChanged);
+    assert_eq!(exists(&store, "b", 30), Ok(false));
+}
+
+/// Otherwise each loser would send the next transaction into two phases, and make it a loser too.
+#[test]
+fn the_rollback_of_a_rival_does_not_prevent_the_commit() {
+    let store = leader();
+    let rollback = Rollback { keys: vec!["a".into()], start_ts: Timestamp(25) };
+    store.write(rollback).expect("the store works").expect("it is not committed");
+    assert_eq!(commit(&store, serializable(&[single("a")], "b", 20)), CommittedAt(21));
+}
+
+/// An import has the timestamp that its client chose, which may be below the start of a reader.
+#[test]
+fn reads_that_an_import_may_have_changed_are_left_to_the_client() {
+    let store = leader();
+    assert_eq!(exists(&store, "a", 20), Ok(false));
+    import(&store, 15, [("a".into(), Some("imported".into()))]);
+    assert_eq!(commit(&store, serializable(&[single("a")], "x", 20)), OnlyLocked);
+    assert_eq!(commit(&store, serializable(&[single("b")], "y", 20)), CommittedAt(21));
+    assert_eq!(commit(&store, serializable(&[single("a")], "z", 30)), CommittedAt(31));
+
+    let before_the_election = serializable(&[single("b")], "w", ELECTED - 1);
+    assert_eq!(commit(&store, before_the_election), OnlyLocked, "another leader had its imports");
 }
 
 /// A store finds no write to a key of another region, which does not mean that there is none.
@@ -149,17 +191,20 @@ fn write_skew_with_a_commit_in_flight_commits_only_that_one() {
         store.executor.write(&store.ctx, serializable(&[single(read)], key, start_ts))
     };
     let mut first = pin!(request("b", "a", 20));
-    let mut second = pin!(request("a", "b", 22));
+    let mut second = pin!(request("a", "b", 19));
     let mut unrelated = pin!(request("c", "d", 24));
     propose(&store, first.as_mut());
-    propose(&store, second.as_mut());
+    for _ in 0..10 {
+        assert!(second.as_mut().now_or_never().is_none(), "it waits for the first");
+        await_loop(&store);
+    }
     propose(&store, unrelated.as_mut());
 
     set_stalled(false);
     // The next tick retries the apply.
     tick(&store);
     let replies = [block_on(first), block_on(second), block_on(unrelated)];
-    assert_eq!(replies.map(Prewritten::of), [CommittedAt(21), OnlyLocked, CommittedAt(25)]);
+    assert_eq!(replies.map(Prewritten::of), [CommittedAt(21), ReadChanged, CommittedAt(25)]);
 }
 
 /// Polls a write to a stalled store until it is proposed.
@@ -219,16 +264,16 @@ fn only_reads_within_the_region_are_validated() {
 #[test]
 fn exactly_the_writes_and_locks_within_the_reads_prevent_the_commit() {
     let keys = ["a", "b", "b\0", "c", "d", "e", "e\0", "f", "g"];
-    for (op, mode) in [
-        (put(), CommitMode::OnePhase),
-        (MutationOp::Delete, CommitMode::OnePhase),
-        (put(), CommitMode::TwoPhases),
+    for (op, mode, prevented) in [
+        (put(), CommitMode::OnePhase, ReadChanged),
+        (MutationOp::Delete, CommitMode::OnePhase, ReadChanged),
+        (put(), CommitMode::TwoPhases, OnlyLocked),
     ] {
         let prevents = |key: &&str| {
             let store = leader();
             write_keys(&store, &["b", "d", "f"], 15);
             commit(&store, Prewrite { mode: mode.clone(), ..prewrite(&[(key, op.clone())], 20) });
-            commit(&store, serializable(&[single("b"), range("d", "f")], "z", 19)) == OnlyLocked
+            commit(&store, serializable(&[single("b"), range("d", "f")], "z", 19)) == prevented
         };
         let preventing = Vec::from_iter(keys.into_iter().filter(prevents));
         assert_eq!(preventing, ["b", "d", "e", "e\0"], "{op:?} in {mode:?}");
@@ -240,7 +285,7 @@ fn a_commit_at_the_start_timestamp_is_part_of_the_snapshot() {
     let store = leader();
     write_keys(&store, &["a"], 20);
     assert_eq!(commit(&store, serializable(&[single("a")], "y", 21)), CommittedAt(22));
-    assert_eq!(commit(&store, serializable(&[single("a")], "z", 20)), OnlyLocked);
+    assert_eq!(commit(&store, serializable(&[single("a")], "z", 20)), ReadChanged);
 }
 
 #[test]
@@ -256,7 +301,7 @@ fn old_versions_neither_prevent_a_commit_nor_hide_a_change_of_the_next_key() {
     let reads = [KeyRange::prefix("k")];
     assert_eq!(commit(&store, serializable(&reads, "y", 50)), CommittedAt(51));
     write_keys(&store, &["k50\0"], 60);
-    assert_eq!(commit(&store, serializable(&reads, "z", 55)), OnlyLocked);
+    assert_eq!(commit(&store, serializable(&reads, "z", 55)), ReadChanged);
 }
 
 /// The validation runs on the thread of a connection, which must not be held up.

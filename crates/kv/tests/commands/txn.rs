@@ -4,7 +4,7 @@ mod changes;
 mod commit_wait;
 mod flashback;
 mod future_ts;
-mod import;
+pub(crate) mod import;
 
 use std::collections::BTreeMap;
 use std::pin::pin;

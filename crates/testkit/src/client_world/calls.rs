@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use kiva_api::store::{
-    BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Commit, CommitMode, Get, Heartbeat,
-    KvReply, KvRequest, PessimisticRollback, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut,
-    RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPut, ResolveLocks,
-    Rollback, Scan, ScanLock,
+    BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Commit, CommitMode, ExtensionReply,
+    ExtensionRequest, Get, Heartbeat, KvReply, KvRequest, PessimisticRollback, PutPair,
+    RawBatchDelete, RawBatchGet, RawBatchPut, RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet,
+    RawGetTtl, RawPut, ResolveLocks, Rollback, Scan, ScanLock,
 };
 use kiva_base::{Clock, Key, RegionError, StoreId};
 use kiva_client::ReadFrom;
 use kiva_client::rpc::{CallError, Context};
-use kiva_kv::CommandContext;
+use kiva_kv::{CommandContext, Error, Executor};
 
 use super::World;
 use crate::sim::Host;
-use crate::store_service::{call_error, execute, target};
+use crate::store_service::{call_error, execute, execute_extension, target};
 
 /// Fault name for calls to followers.
 pub const FOLLOWER: &str = "follower";
@@ -31,6 +31,8 @@ pub enum CallFault {
     LoseAfter,
     /// Not sent.
     Unsent,
+    /// Not known to the store, as on those of other vendors.
+    Unserved,
     /// Answered by this reply, not executed.
     Answer(KvReply),
     /// Executed after a change of the cluster.
@@ -38,21 +40,95 @@ pub enum CallFault {
 }
 
 /// Command that has arrived at a store.
-pub(super) struct StoreCall {
+pub(super) struct StoreCall<C> {
     pub(super) store: StoreId,
     pub(super) context: Context,
-    pub(super) command: KvRequest,
+    pub(super) command: C,
     pub(super) timeout: Duration,
 }
 
-type CallResult = Result<KvReply, CallError>;
+/// Request of either kind that a client sends to a store.
+pub(super) trait StoreCommand: Send + 'static {
+    type Reply: Send + 'static;
+
+    fn name(&self) -> &'static str;
+    /// Returns its line in the trace: name, region, keys.
+    fn line(&self, context: &Context) -> String;
+    /// Converts the reply of a [`CallFault::Answer`].
+    fn scripted(reply: KvReply) -> Self::Reply;
+    async fn execute(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+        context: &Context,
+    ) -> Result<Self::Reply, Error>;
+}
+
+impl StoreCommand for KvRequest {
+    type Reply = KvReply;
+
+    fn name(&self) -> &'static str {
+        Self::name(self)
+    }
+
+    fn line(&self, context: &Context) -> String {
+        line(context, self)
+    }
+
+    fn scripted(reply: KvReply) -> KvReply {
+        reply
+    }
+
+    async fn execute(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+        context: &Context,
+    ) -> Result<KvReply, Error> {
+        execute(executor, target, &context.resolved_locks, self).await
+    }
+}
+
+impl StoreCommand for ExtensionRequest {
+    type Reply = ExtensionReply;
+
+    fn name(&self) -> &'static str {
+        Self::name(self)
+    }
+
+    fn line(&self, context: &Context) -> String {
+        let keys: Vec<_> = match self {
+            Self::AtomicCommit(commit) => commit.keys().map(Key::escaped).collect(),
+            Self::StampLocks(stamp) => stamp.keys.iter().map(Key::escaped).collect(),
+            _ => Vec::new(),
+        };
+        format!("{} r{} {}", self.name(), context.region, keys.join(" ")).trim_end().to_string()
+    }
+
+    fn scripted(_: KvReply) -> ExtensionReply {
+        panic!("an extension has no such reply")
+    }
+
+    async fn execute(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+        _: &Context,
+    ) -> Result<ExtensionReply, Error> {
+        execute_extension(executor, target, self).await
+    }
+}
 
 impl World {
     /// Answers a call as its fault says, or starts its execution on the store.
-    pub(super) fn serve(&self, call: StoreCall, sender: oneshot::Sender<CallResult>) {
+    pub(super) fn serve<C: StoreCommand>(
+        &self,
+        call: StoreCall<C>,
+        sender: oneshot::Sender<Result<C::Reply, CallError>>,
+    ) {
         let fault = self.take_fault(&call);
         let StoreCall { store, context, command, timeout } = call;
-        let line = format!("s{store} {}{}", line(&context, &command), read_mode(&context));
+        let line = format!("s{store} {}{}", command.line(&context), read_mode(&context));
         let state = self.state.clone();
         let answer = move |outcome: &str, result| {
             state.borrow_mut().trace.push(line + outcome);
@@ -68,7 +144,10 @@ impl World {
                 let refused = CallError::Unsent("connection refused".into());
                 return answer(": unreachable", Err(refused));
             }
-            Some(CallFault::Answer(reply)) => return answer(": answered", Ok(reply)),
+            Some(CallFault::Unserved) => {
+                return answer(": unserved", Err(CallError::Unserved(command.name())));
+            }
+            Some(CallFault::Answer(reply)) => return answer(": answered", Ok(C::scripted(reply))),
             Some(CallFault::First(change)) => change(self),
             Some(CallFault::LoseAfter) | None => {}
         }
@@ -79,7 +158,7 @@ impl World {
         let target = CommandContext { deadline, awaits_commit_ts: true, ..target(&context) };
         // A task, because the command may wait for another one: for its lock, for example.
         self.tasks.borrow_mut().start(Host::Store(store), "command", async move {
-            let result = execute(&executor, &target, &context.resolved_locks, command).await;
+            let result = command.execute(&executor, &target, &context).await;
             match result.map_err(call_error) {
                 Ok(_) if loses_answer => answer(": answer lost", lost()),
                 Ok(reply) => answer("", Ok(reply)),
@@ -88,7 +167,7 @@ impl World {
         });
     }
 
-    fn take_fault(&self, call: &StoreCall) -> Option<CallFault> {
+    fn take_fault(&self, call: &StoreCall<impl StoreCommand>) -> Option<CallFault> {
         let mut state = self.state();
         if state.down.contains(&call.store.get()) {
             return Some(CallFault::Unsent);

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite};
+use kiva_api::store::{
+    ExtensionReply, ExtensionRequest, KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite,
+};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{ClusterId, KeyRange, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
@@ -16,7 +18,7 @@ use kiva_client::rpc::{
 };
 
 use super::World;
-use super::calls::StoreCall;
+use super::calls::{StoreCall, StoreCommand};
 use crate::sim::SimSpawner;
 
 /// Round trip of a request for timestamps. Callers that come meanwhile share the next one.
@@ -66,6 +68,22 @@ impl WorldPorts {
         })
     }
 
+    fn call_store<C: StoreCommand>(
+        &self,
+        store: &StoreInfo,
+        context: &Context,
+        command: C,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<C::Reply, CallError>> {
+        assert!(!timeout.is_zero(), "a call without time");
+        let count = |left: u64| left.checked_sub(1);
+        if self.calls_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
+            return Box::pin(pending());
+        }
+        let call = StoreCall { store: store.id, context: context.clone(), command, timeout };
+        self.call(Latency::Network, |world, sender| world.serve(call, sender))
+    }
+
     fn call_scheduler<T: Send + 'static>(
         &self,
         latency: Latency,
@@ -108,18 +126,17 @@ impl StorePort for WorldPorts {
         command: &KvRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
-        assert!(!timeout.is_zero(), "a call without time");
-        let count = |left: u64| left.checked_sub(1);
-        if self.calls_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
-            return Box::pin(pending());
-        }
-        let call = StoreCall {
-            store: store.id,
-            context: context.clone(),
-            command: command.clone(),
-            timeout,
-        };
-        self.call(Latency::Network, |world, sender| world.serve(call, sender))
+        self.call_store(store, context, command.clone(), timeout)
+    }
+
+    fn send_extension(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ExtensionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<ExtensionReply, CallError>> {
+        self.call_store(store, context, request.clone(), timeout)
     }
 
     /// Leaves the validation to the client, like stores of other vendors.

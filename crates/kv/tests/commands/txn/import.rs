@@ -40,7 +40,7 @@ fn upload(
     block_on(importer.finish(upload))
 }
 
-fn import(store: &Store, commit_ts: u64, pairs: impl IntoIterator<Item = Version>) {
+pub(crate) fn import(store: &Store, commit_ts: u64, pairs: impl IntoIterator<Item = Version>) {
     let (importer, _directory) = importer(store, u64::MAX);
     upload(&importer, commit_ts, pairs).expect("a valid upload");
     block_on(importer.ingest(&store.ctx, ID)).expect("the store works");

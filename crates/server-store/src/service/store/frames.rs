@@ -447,7 +447,14 @@ fn empty_command(kind: usize) -> Result<Command, Status> {
 
 /// True for writes with values. Their responses are small.
 pub(super) fn carries_values(command: &Cmd) -> bool {
-    matches!(command, Cmd::Prewrite(_) | Cmd::Flush(_) | Cmd::RawPut(_) | Cmd::RawBatchPut(_))
+    matches!(
+        command,
+        Cmd::Prewrite(_)
+            | Cmd::Flush(_)
+            | Cmd::AtomicCommit(_)
+            | Cmd::RawPut(_)
+            | Cmd::RawBatchPut(_)
+    )
 }
 
 /// Counts the fields of a frame, and refuses it if they would take too much memory once decoded.

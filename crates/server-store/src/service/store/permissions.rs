@@ -141,7 +141,22 @@ permissions! { it, user;
         let reads = it.return_values || it.wake_up_mode != 0;
         locks(user, if reads { ReadWrite } else { Write }, &it.mutations, [&it.primary_lock])
     },
-    CommitRequest | BatchRollbackRequest => keys(user, Txn, Write, &it.keys),
+    LockScanRequest => {
+        range(user, Txn, ReadWrite, (&it.start_key, &it.end_key))?;
+        keys(user, Txn, Write, &it.primary_lock)
+    },
+    AtomicCommitRequest => {
+        // A refusal tells something about the value, and across regions the client reads it.
+        keys(user, Txn, ReadWrite, it.operations.iter().map(|operation| &operation.key))?;
+        locks(user, Write, &it.mutations, [])
+    },
+    ReserveRequest => {
+        // It holds back writers, as a lock does, also those of keys that it only reads.
+        let mut ranges = it.reads.iter().chain(&it.writes);
+        ranges.try_for_each(|it| range(user, Txn, ReadWrite, (&it.start_key, &it.end_key)))?;
+        resolves_locks(user)
+    },
+    CommitRequest | BatchRollbackRequest | StampLocksRequest => keys(user, Txn, Write, &it.keys),
     TxnHeartBeatRequest => keys(user, Txn, Write, [&it.primary_lock]),
     DeleteRangeRequest => range(user, Txn, Write, (&it.start_key, &it.end_key)),
     CheckTxnStatusRequest | CheckSecondaryLocksRequest | ResolveLockRequest | CleanupRequest
@@ -238,6 +253,11 @@ mod tests {
                 mutations: put(key), primary_lock: b(), wake_up_mode: 1
             }
             Txn Write: CommitRequest { keys: vec![b(), key] }
+            Txn Write: StampLocksRequest { keys: vec![b(), key] }
+            Txn Write: AtomicCommitRequest { mutations: put(key) }
+            Txn ReadWrite: AtomicCommitRequest {
+                operations: vec![AtomicOperation { key, kind: None }]
+            }
             Txn Write: TxnHeartBeatRequest { primary_lock: key }
         }
     }
@@ -255,6 +275,9 @@ mod tests {
             Txn Read: ScanRequest { start_key: key, end_key: d() }
             Txn Read: ScanRequest { start_key: d(), end_key: key, reverse: true }
             Txn Write: DeleteRangeRequest { start_key: key, end_key: d() }
+            Txn ReadWrite: LockScanRequest { start_key: key, end_key: d() }
+            Txn ReadWrite: ReserveRequest { reads: one(key, d()) }
+            Txn ReadWrite: ReserveRequest { writes: one(key, d()) }
         }
         for end_key in ["", "d\0"].map(Bytes::from) {
             assert_eq!(

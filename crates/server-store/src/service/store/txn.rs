@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::Either;
 use kiva_api::store::{
-    BatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get, Heartbeat, PessimisticLock,
-    PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock, SerializablePrewrite,
+    AtomicCommit, BatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get, Heartbeat,
+    LockScan, PessimisticLock, PessimisticRollback, Prewrite, Reserve, ResolveLocks, Rollback,
+    Scan, ScanLock, SerializablePrewrite, StampLocks,
 };
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::Timestamp;
@@ -41,6 +42,9 @@ impl Methods {
             = PessimisticRollback;
         kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse
             = CheckSecondaries;
+        kv_reserve(ReserveRequest) -> ReserveResponse = Reserve;
+        kv_stamp_locks(StampLocksRequest) -> StampLocksResponse = StampLocks;
+        kv_lock_scan(LockScanRequest) -> LockScanResponse = LockScan;
     }
 
     pub(super) fn kv_get(self: Arc<Self>, request: GetRequest) -> impl MethodFuture<GetResponse> {
@@ -123,6 +127,17 @@ impl Methods {
                 (Err(error), _) => Err(vec![error]),
             }))
         }
+    }
+
+    pub(super) async fn kv_atomic_commit(
+        self: Arc<Self>,
+        request: AtomicCommitRequest,
+    ) -> Result<AtomicCommitResponse, Error> {
+        let target = self.target(&request.context);
+        Ok(AtomicCommitResponse::from_reply(match AtomicCommit::decode(request) {
+            Ok(command) => self.dispatch(&target, command).await?,
+            Err(error) => Err(error),
+        }))
     }
 
     pub(super) fn kv_commit(

@@ -354,6 +354,7 @@ pub(super) async fn serve(
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_)
         | RequestBody::Serializable(_)
+        | RequestBody::Extension(_)
         | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")
         }

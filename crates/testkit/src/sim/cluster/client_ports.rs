@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
 use kiva_api::store::{
-    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawSnapshotCall,
-    RawSnapshotReply, ScanChanges, SerializablePrewrite,
+    ChangePage, ExtensionReply, ExtensionRequest, KeyResult, KvReply, KvRequest, LargeTxnStatus,
+    RangeChanges, RawSnapshotCall, RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, IgnorePoison, KeyRange, RegionId, StoreId, Timestamp};
@@ -27,7 +27,7 @@ use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler::{CLUSTER_ID, SimLeader};
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
-use crate::store_service::{call_error, execute, target};
+use crate::store_service::{call_error, execute, execute_extension, target};
 use crate::workload::manual_large_txn::LargeTxnRequest;
 
 /// Latency to and from the scheduler, each way.
@@ -215,6 +215,23 @@ impl StorePort for SimPorts {
         self.call_command(store, StoreRequest { target: target(context), body }, timeout)
     }
 
+    fn send_extension(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ExtensionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<ExtensionReply, CallError>> {
+        let body = RequestBody::Extension(Box::new(request.clone()));
+        let reply = self.call_store(store, StoreRequest { target: target(context), body }, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::Extension(reply) => *reply,
+                reply => panic!("unexpected reply to an extension: {reply:?}"),
+            }
+        })
+    }
+
     fn scan_changes(
         &self,
         store: &Arc<StoreInfo>,
@@ -292,6 +309,10 @@ pub(super) async fn execute_command(
         let reply = prewrite.clone().dispatch(executor, &request.target).await;
         let reply = reply.map(KvReply::Prewrite).map_err(call_error);
         return Some(StoreReply::ClientCommand(Box::new(reply)));
+    }
+    if let RequestBody::Extension(extension) = &request.body {
+        let reply = execute_extension(executor, &request.target, (**extension).clone()).await;
+        return Some(StoreReply::Extension(Box::new(reply.map_err(call_error))));
     }
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;

@@ -91,6 +91,7 @@ impl SimCluster {
             request.body,
             RequestBody::ClientCommand(_)
                 | RequestBody::Serializable(_)
+                | RequestBody::Extension(_)
                 | RequestBody::ScanChanges(_)
                 | RequestBody::RawSnapshot(_)
         );

@@ -74,6 +74,8 @@ pub(super) enum RequestBody {
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
     /// Its 1PC of a serializable transaction.
     Serializable(Box<kiva_api::store::SerializablePrewrite>),
+    /// Its request that only Kiva's stores serve.
+    Extension(Box<kiva_api::store::ExtensionRequest>),
     /// Request of a change feed of the real client.
     ScanChanges(Box<ScanChanges>),
     /// Step of a raw snapshot of the real client.
@@ -101,6 +103,7 @@ impl RequestBody {
             | Self::IsRunning(_)
             | Self::Etcd(_)
             | Self::Serializable(_)
+            | Self::Extension(_)
             | Self::ScanChanges(_)
             | Self::RawSnapshot(_) => EncodedKey::default(),
         }
@@ -140,6 +143,7 @@ pub(super) enum StoreReply {
     Pairs(Vec<(Key, Value)>),
     LargeTxn(manual_large_txn::LargeTxnResult),
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
+    Extension(Box<Result<kiva_api::store::ExtensionReply, kiva_client::rpc::CallError>>),
     ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),
     RawSnapshot(Box<Result<RawSnapshotReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),

@@ -1,0 +1,307 @@
+//! Request path of transactions with atomic operations, which are committed in batches.
+//!
+//! A write holds the latches of its keys until it is applied, so a hot counter would take one
+//! commit per round of replication. Instead its transactions wait in a queue of their region, and
+//! the first of them commits all that have arrived, as one log entry (group commit):
+//!
+//! ```text
+//!  join the queue ─┬─ another caller has committed it ─────────────────────────▶ reply
+//!                  └─ first at the gate ─▶ take the queue ─▶ decide ─▶ replicate ─▶ reply to all
+//! ```
+//!
+//! If that caller disconnects, the others get an unknown outcome, and their clients repeat the
+//! request.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::BufMut;
+use futures_channel::oneshot;
+use futures_util::TryFutureExt;
+use futures_util::future::{Either, ready, select};
+use kiva_api::store::{AtomicCommit, KeyResult, MutationOp};
+use kiva_base::api_version::{ApiVersion, KeyMode};
+use kiva_base::{EncodedKey, Feature, IgnorePoison, Key, KeyError, LockInfo, Timestamp};
+use kiva_raftstore::load::Access;
+use kiva_txn::{CommitBounds, Outcome, StoredTs};
+
+use super::Executor;
+use crate::admission::AdmissionClass;
+use crate::command::{
+    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, RegionView, WriteCommand,
+};
+use crate::error::{Error, Refusal};
+use crate::latch::{LatchScope, Latches};
+use crate::limits::{
+    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, LOCK_WAIT_MAX, SHORT_BATCH_MAX, check_value,
+};
+use crate::metrics::{CommandKind, CommandStage};
+use crate::txn::lock_of;
+
+type CommitReply = Result<KeyResult<Timestamp>, Error>;
+
+/// Transactions of one store that wait for the next batch of their region.
+pub(super) struct AtomicQueues {
+    /// Queues by their [names](queue_name). Empty ones are removed.
+    queues: Mutex<BTreeMap<EncodedKey, VecDeque<QueuedCommit>>>,
+    /// Right to commit the next batch of a queue.
+    gates: Latches,
+}
+
+struct QueuedCommit {
+    request: AtomicCommit,
+    reply: oneshot::Sender<CommitReply>,
+}
+
+/// Reply to a queued transaction. Dropping it early takes the transaction out of its queue.
+struct PendingReply<'a> {
+    queues: &'a AtomicQueues,
+    name: EncodedKey,
+    receiver: oneshot::Receiver<CommitReply>,
+    is_received: bool,
+}
+
+/// Transactions that are decided on one snapshot, and written as one log entry.
+struct AtomicBatch {
+    requests: Vec<AtomicCommit>,
+    /// False if no commit timestamp can be calculated now.
+    may_commit: bool,
+}
+
+impl Executor {
+    /// Commits a transaction with atomic operations. Waits for locks like a pessimistic lock does.
+    /// Returns zero if the client has to lock the keys and evaluate the operations itself.
+    pub fn commit_atomic(
+        &self,
+        ctx: &CommandContext,
+        request: AtomicCommit,
+    ) -> impl Future<Output = CommitReply> {
+        let count = self.error_counter(request.kind());
+        self.execute_atomic(ctx, request).inspect_err(count)
+    }
+
+    async fn execute_atomic(&self, ctx: &CommandContext, mut request: AtomicCommit) -> CommitReply {
+        if !self.cluster_version().allows(Feature::TxnExtensions) {
+            return Ok(Ok(Timestamp::ZERO));
+        }
+        let shared = &*self.shared;
+        if !shared.reservations.is_empty() {
+            Box::pin(shared.wait_for_claims(ctx, &mut request)).await?;
+        }
+        let size = size_of_request(&request);
+        let _admitted = shared.admit(ctx, AdmissionClass::Write, size).await?;
+        if let Some(delay) = shared.throttle(ctx, size)? {
+            delay.await;
+        }
+        // Checked here as well, so that one bad request does not fail its whole batch.
+        shared.check_access(ctx, Access::Write, false, &request)?;
+        shared.concurrency.future_ts().check_stored(request.stored_ts()).await?;
+        let until = shared.wait_deadline(ctx, LOCK_WAIT_MAX);
+        loop {
+            let reply = self.commit_in_batch(ctx, request.clone()).await?;
+            if let Err(KeyError::Locked(lock)) = &reply
+                && Box::pin(self.wait_for_unlock(ctx, request.start_ts, &lock.key, until)).await?
+            {
+                continue;
+            }
+            let commit_ts = reply.as_ref().copied().unwrap_or_default();
+            shared.with_commit_wait(ctx, commit_ts, ready(Ok(()))).await?;
+            return Ok(reply);
+        }
+    }
+
+    async fn commit_in_batch(&self, ctx: &CommandContext, request: AtomicCommit) -> CommitReply {
+        let queues = &self.shared.atomic_queues;
+        let mut pending = queues.join(queue_name(ctx), request);
+        let gate = queues.gates.acquire(LatchScope::Keys(std::slice::from_ref(&pending.name)));
+        let received = match select(&mut pending.receiver, gate).await {
+            Either::Left((received, _)) => received,
+            Either::Right((_gate, _)) => loop {
+                if let Some(received) = pending.receiver.try_recv().transpose() {
+                    break received;
+                }
+                let batch = queues.take(&pending.name);
+                if batch.is_empty() {
+                    // The caller that has taken this request is being dropped.
+                    break (&mut pending.receiver).await;
+                }
+                Box::pin(self.commit_batch(ctx, batch)).await;
+            },
+        };
+        pending.is_received = true;
+        received.unwrap_or(Err(Error::Unknown))
+    }
+
+    async fn commit_batch(&self, ctx: &CommandContext, queued: Vec<QueuedCommit>) {
+        let (requests, callers): (Vec<_>, Vec<_>) =
+            queued.into_iter().map(|it| (it.request, it.reply)).unzip();
+        // The deadline of one caller must not fail the others, and each does its own commit wait.
+        let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
+        let batch = AtomicBatch { requests, may_commit: true };
+        let mut timer = self.shared.slow_log.time(&ctx, &batch, CommandStage::Latches);
+        let oldest = batch.start_ts();
+        // A caller may have disconnected, so sending may fail.
+        match self.write_with_calculated_ts(&ctx, batch, oldest, &mut timer).await {
+            Ok(replies) => {
+                for (caller, reply) in callers.into_iter().zip(replies) {
+                    let _ = caller.send(Ok(reply));
+                }
+            }
+            Err(error) => {
+                for caller in callers {
+                    let _ = caller.send(Err(error.for_other_caller()));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the name of a request's queue. Requests with the same name pass or fail the checks of
+/// their contexts together.
+fn queue_name(ctx: &CommandContext) -> EncodedKey {
+    let mut name = Vec::with_capacity(17);
+    name.put_u64(ctx.region);
+    name.put_u64(ctx.epoch.map_or(0, |epoch| epoch.version));
+    name.put_u8(u8::from(ctx.api == ApiVersion::V2));
+    EncodedKey(name.into())
+}
+
+fn size_of_request(request: &AtomicCommit) -> usize {
+    let values = request.mutations.iter().map(|mutation| mutation.op.size());
+    values.chain(request.keys().map(|key| key.as_bytes().len())).sum()
+}
+
+impl AtomicQueues {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { queues: Mutex::default(), gates: Latches::new(seed) }
+    }
+
+    fn join(&self, name: EncodedKey, request: AtomicCommit) -> PendingReply<'_> {
+        let (reply, receiver) = oneshot::channel();
+        self.queues().entry(name.clone()).or_default().push_back(QueuedCommit { request, reply });
+        PendingReply { queues: self, name, receiver, is_received: false }
+    }
+
+    /// Takes the first transactions of a queue: as many as fit into a batch, and at least one.
+    fn take(&self, name: &EncodedKey) -> Vec<QueuedCommit> {
+        let mut queues = self.queues();
+        let Some(queue) = queues.get_mut(name) else { return Vec::new() };
+        let mut keys = 0;
+        let mut size = 0;
+        let fitting = queue.iter().take_while(|queued| {
+            keys += queued.request.keys().count();
+            size += size_of_request(&queued.request);
+            keys <= ATOMIC_BATCH_KEYS_MAX && size <= ATOMIC_BATCH_SIZE_MAX
+        });
+        let count = fitting.count().max(1);
+        let batch = queue.drain(..count).collect();
+        if queue.is_empty() {
+            queues.remove(name);
+        }
+        batch
+    }
+
+    fn queues(&self) -> MutexGuard<'_, BTreeMap<EncodedKey, VecDeque<QueuedCommit>>> {
+        self.queues.lock().ignore_poison()
+    }
+}
+
+impl Drop for PendingReply<'_> {
+    fn drop(&mut self) {
+        if self.is_received {
+            return;
+        }
+        self.receiver.close();
+        let mut queues = self.queues.queues();
+        let Some(queue) = queues.get_mut(&self.name) else { return };
+        queue.retain(|queued| !queued.reply.is_canceled());
+        if queue.is_empty() {
+            queues.remove(&self.name);
+        }
+    }
+}
+
+impl Command for AtomicCommit {
+    type Reply = KeyResult<Timestamp>;
+    const MODE: KeyMode = KeyMode::Txn;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::AtomicCommit
+    }
+
+    fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        self.keys().try_for_each(|key| check(KeyAccess::Key(key)))
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.start_ts, self.min_commit_ts])
+    }
+
+    fn start_ts(&self) -> Timestamp {
+        self.start_ts
+    }
+
+    fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
+        self.mutations.iter().try_for_each(|mutation| match &mutation.op {
+            MutationOp::Put(value) | MutationOp::Insert(value) => check_value(value),
+            _ => Ok(()),
+        })
+    }
+}
+
+impl Command for AtomicBatch {
+    type Reply = Vec<KeyResult<Timestamp>>;
+    const MODE: KeyMode = KeyMode::Txn;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::AtomicCommit
+    }
+
+    fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        self.requests.iter().try_for_each(|request| request.visit_keys(check))
+    }
+
+    /// A check for absence is a read, as in a prewrite.
+    fn max_ts(&self) -> Option<Timestamp> {
+        self.requests.iter().map(|request| request.start_ts).max()
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of(self.requests.iter().map(|request| request.stored_ts().largest))
+    }
+
+    fn start_ts(&self) -> Timestamp {
+        self.requests.iter().map(|request| request.start_ts).min().unwrap_or_default()
+    }
+
+    fn visit_locks(replies: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
+        for reply in replies {
+            lock_of(reply.as_ref().err(), visit);
+        }
+    }
+}
+
+impl WriteCommand for AtomicBatch {
+    fn latches(&self, _api: ApiVersion) -> LatchKeys {
+        let mut keys = Vec::from_iter(self.requests.iter().flat_map(AtomicCommit::keys));
+        keys.sort_unstable();
+        keys.dedup();
+        keys.into_iter().map(Key::encode).collect()
+    }
+
+    fn is_long(&self) -> bool {
+        self.requests.len() > SHORT_BATCH_MAX
+    }
+
+    fn fall_back_to_two_phases(&mut self) {
+        self.may_commit = false;
+    }
+
+    fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
+        let bounds = CommitBounds {
+            max_ts: self.may_commit.then_some(view.max_ts),
+            gc_watermark: view.gc_watermark,
+        };
+        Ok(kiva_txn::atomic_commit(view.snapshot, &self.requests, bounds)?)
+    }
+}

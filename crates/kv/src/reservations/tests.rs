@@ -1,0 +1,81 @@
+//! Tests of reservations: their order, the writers that they hold back, and their limits.
+
+use super::*;
+
+const HOLD: Duration = Duration::from_secs(1);
+
+fn at(ms: u64) -> Moment {
+    Moment::after_start(Duration::from_millis(ms))
+}
+
+/// Returns a footprint with a prefix for each character.
+fn footprint(reads: &str, writes: &str) -> Arc<Footprint> {
+    let ranges = |prefixes: &str| prefixes.bytes().map(|it| KeyRange::prefix(vec![it])).collect();
+    let request = Reserve { reads: ranges(reads), writes: ranges(writes), ..Reserve::default() };
+    Arc::new(Footprint::of(&request))
+}
+
+fn queue(all: &Reservations, age: u64, reads: &str, writes: &str) -> Option<ReservationWait> {
+    match all.queue(Timestamp(age), &footprint(reads, writes), HOLD, at(0)) {
+        Turn::Granted => None,
+        Turn::Behind(wait) => Some(wait),
+        Turn::Declined => panic!("there is memory"),
+    }
+}
+
+fn is_held_back(all: &Reservations, start_ts: u64, key: &str, now_ms: u64) -> bool {
+    let writes_into = |footprint: &Footprint| footprint.contains(key.as_bytes());
+    all.blocking_claim(Timestamp(start_ts), writes_into, at(now_ms)).is_some()
+}
+
+#[test]
+fn rivals_go_by_age_and_a_release_wakes_only_the_next_one() {
+    let all = Reservations::default();
+    assert!(queue(&all, 2, "r", "a").is_none());
+    assert!(queue(&all, 3, "r", "b").is_none(), "readers are no rivals");
+    let mut fourth = queue(&all, 4, "a", "c").expect("it reads what 2 writes");
+    let mut fifth = queue(&all, 5, "", "a").expect("it writes what 4 reads");
+    assert!(queue(&all, 1, "", "a").is_none(), "the oldest never waits");
+    all.release(Timestamp(2), at(0));
+    assert!(fourth.released.try_recv().is_err());
+    assert_eq!(fifth.released.try_recv(), Ok(None));
+}
+
+#[test]
+fn a_claim_holds_back_later_writers_of_its_keys_until_it_expires() {
+    let all = Reservations::default();
+    queue(&all, 1, "r", "w");
+    assert!(!is_held_back(&all, 30, "r1", 0), "not claimed yet");
+    all.claim(Timestamp(1), Timestamp(20), HOLD, at(0));
+    assert!(is_held_back(&all, 30, "r1", 0) && is_held_back(&all, 30, "w", 0));
+    assert!(!is_held_back(&all, 30, "x", 0), "another key");
+    assert!(!is_held_back(&all, 10, "w", 0), "it may have locks that the owner waits for");
+
+    // The next attempt holds back those that the first one has held back.
+    all.claim(Timestamp(1), Timestamp(40), HOLD, at(500));
+    assert!(is_held_back(&all, 30, "w", 1_400) && !is_held_back(&all, 40, "w", 1_400));
+    assert!(!is_held_back(&all, 30, "w", 1_500));
+    assert!(all.is_empty());
+}
+
+#[test]
+fn no_number_of_attempts_extends_a_claim_beyond_the_limit() {
+    let all = Reservations::default();
+    queue(&all, 1, "", "w");
+    for second in 0..5 {
+        all.claim(Timestamp(1), Timestamp(20 + second), Duration::MAX, at(1_000 * second));
+    }
+    assert!(is_held_back(&all, 30, "w", 4_999) && !is_held_back(&all, 30, "w", 5_000));
+}
+
+#[test]
+fn thousands_of_rivals_fit_and_more_are_declined() {
+    let all = Reservations::default();
+    let footprint = footprint("abcd", "efgh");
+    let is_declined =
+        |age: &u64| matches!(all.queue(Timestamp(*age), &footprint, HOLD, at(0)), Turn::Declined);
+    let first = (1..100_000).find(is_declined).expect("there is a limit");
+    assert!(first > 3_000, "{first}");
+    all.release(Timestamp(1), at(0));
+    assert!(!is_declined(&first));
+}

@@ -1,0 +1,271 @@
+//! Atomic commit: commits a batch of transactions with atomic operations, each in one phase.
+//!
+//! An operation is evaluated on the latest value of its key, whatever the transaction's snapshot,
+//! so it conflicts with nothing. Its result is stored as a plain put. Each transaction of a batch
+//! sees the earlier ones and gets a commit timestamp above theirs on its keys:
+//!
+//! ```text
+//!  hits = "40" @10     add 1, add 1, max 100     hits = "41" @21, "42" @22, "100" @23
+//! ```
+//!
+//! So a batch is one log entry, and yet every transaction has a record of its own. The change feed
+//! delivers it, and a repeated request or a status check finds it.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use kiva_api::store::{AtomicCommit, MutationOp};
+use kiva_base::error::{ConflictReason, KeyError};
+use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_engine::EngineSnapshot;
+
+use crate::flaw::{self, TxnFlaw};
+use crate::limits::{SHORT_VALUE_SIZE_MAX, encode_key};
+use crate::lock::Lock;
+use crate::outcome::{KeyResult, Outcome, TxnError};
+use crate::reader::MvccReader;
+use crate::write::{Write, WriteKind, is_out_of_reach};
+use crate::writer::MvccWriter;
+
+/// Timestamps that bound the transactions of a batch.
+#[derive(Clone, Copy, Debug)]
+pub struct CommitBounds {
+    /// Timestamp at or below which the keys were read; `None` if the store cannot calculate a
+    /// commit timestamp now, and only recognises repetitions.
+    pub max_ts: Option<Timestamp>,
+    /// Timestamp up to which records may be garbage-collected.
+    pub gc_watermark: Timestamp,
+}
+
+/// Commits each transaction or refuses it, in order. Returns their commit timestamps; zero for one
+/// that has to lock its keys instead.
+pub fn atomic_commit(
+    view: &dyn EngineSnapshot,
+    requests: &[AtomicCommit],
+    bounds: CommitBounds,
+) -> Result<Outcome<Vec<KeyResult<Timestamp>>>, TxnError> {
+    let least_commit_ts = |request: &AtomicCommit| request.min_commit_ts.max(request.start_ts);
+    let mut batch = CommitBatch {
+        reader: MvccReader::new(view),
+        writer: MvccWriter::with_value_family(crate::ValueFamily::Value),
+        bounds,
+        repetitions_from: requests.iter().map(least_commit_ts).min().unwrap_or_default(),
+        keys: BTreeMap::new(),
+    };
+    let reply = requests.iter().map(|request| batch.commit(request)).collect::<Result<_, _>>()?;
+    Ok(Outcome { batch: batch.writer.into_batch(), reply })
+}
+
+struct CommitBatch<'a> {
+    reader: MvccReader<'a>,
+    writer: MvccWriter,
+    bounds: CommitBounds,
+    /// Least timestamp at which an earlier attempt of a request can have committed.
+    repetitions_from: Timestamp,
+    keys: BTreeMap<&'a Key, KeyState>,
+}
+
+/// State of a key after the transactions of the batch so far.
+struct KeyState {
+    encoded: EncodedKey,
+    lock: Option<Lock>,
+    /// Timestamp of the newest record of any kind, and the start timestamp in it.
+    newest: (Timestamp, Timestamp),
+    /// Commit timestamps of recent transactions, by their start timestamps.
+    commits: BTreeMap<Timestamp, Timestamp>,
+    /// Latest value; `None` until it is needed.
+    value: Option<Option<Bytes>>,
+}
+
+/// Effect of a transaction on a key.
+enum KeyChange {
+    Put(Bytes),
+    Delete,
+    Lock,
+}
+
+impl<'a> CommitBatch<'a> {
+    fn commit(&mut self, request: &'a AtomicCommit) -> Result<KeyResult<Timestamp>, TxnError> {
+        let start_ts = request.start_ts;
+        for key in request.keys() {
+            if let Entry::Vacant(entry) = self.keys.entry(key) {
+                let encoded = match encode_key(key) {
+                    Ok(encoded) => encoded,
+                    Err(refusal) => return Ok(Err(refusal)),
+                };
+                entry.insert(KeyState::load(&self.reader, encoded, self.repetitions_from)?);
+            }
+        }
+        let repeated = request.keys().find_map(|key| self.keys[key].commits.get(&start_ts));
+        if let Some(&commit_ts) = repeated.filter(|_| !flaw::has(TxnFlaw::AtomicRepeatsCommit)) {
+            return Ok(Ok(commit_ts));
+        }
+        if let Some(refusal) = self.refusal(request)? {
+            return Ok(Err(refusal));
+        }
+        let Some(max_ts) = self.bounds.max_ts else { return Ok(Ok(Timestamp::ZERO)) };
+        let newest = request.keys().map(|key| self.keys[key].newest.0);
+        let commit_ts = newest.fold(max_ts.max(start_ts), Ord::max).next();
+        let commit_ts = commit_ts.max(request.min_commit_ts);
+        let changes = match self.evaluate(request, commit_ts)? {
+            Ok(changes) => changes,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        for (key, change) in changes {
+            self.write(key, change, start_ts, commit_ts);
+        }
+        Ok(Ok(commit_ts))
+    }
+
+    /// Returns the reason why a transaction cannot commit. Final reasons come before locks, so that
+    /// a known loser does not wait.
+    fn refusal(&self, request: &AtomicCommit) -> Result<Option<KeyError>, TxnError> {
+        let start_ts = request.start_ts;
+        // Its rollback record would be at the start timestamp.
+        if start_ts.prev() < self.bounds.gc_watermark {
+            return Ok(Some(KeyError::TooOld { as_of: start_ts }));
+        }
+        let conflict = |key: &Key, (conflict_commit_ts, conflict_start_ts), reason| {
+            let key = key.clone();
+            let primary = key.clone();
+            Ok(Some(KeyError::Conflict {
+                start_ts,
+                conflict_start_ts,
+                conflict_commit_ts,
+                key,
+                primary,
+                reason,
+            }))
+        };
+        for key in request.keys() {
+            if self.keys[key].is_rolled_back(&self.reader, start_ts)? {
+                return conflict(key, (start_ts, start_ts), ConflictReason::SelfRolledBack);
+            }
+        }
+        for mutation in &request.mutations {
+            let newest = self.keys[&mutation.key].newest;
+            if newest.0 > start_ts {
+                return conflict(&mutation.key, newest, ConflictReason::Optimistic);
+            }
+        }
+        let lock = request.keys().find_map(|key| Some(self.keys[key].lock.as_ref()?.info(key)));
+        Ok(lock.map(|lock| KeyError::Locked(Box::new(lock))))
+    }
+
+    /// Returns the changes of a transaction, without making any.
+    fn evaluate(
+        &mut self,
+        request: &'a AtomicCommit,
+        commit_ts: Timestamp,
+    ) -> Result<KeyResult<BTreeMap<&'a Key, KeyChange>>, TxnError> {
+        let mut changes = BTreeMap::new();
+        for mutation in &request.mutations {
+            let key = &mutation.key;
+            let must_be_absent =
+                matches!(mutation.op, MutationOp::Insert(_) | MutationOp::CheckNotExists);
+            if must_be_absent && self.latest_value(key)?.is_some() {
+                return Ok(Err(KeyError::AlreadyExist { key: key.clone() }));
+            }
+            let change = match &mutation.op {
+                MutationOp::Put(value) | MutationOp::Insert(value) => KeyChange::Put(value.clone()),
+                MutationOp::Delete => KeyChange::Delete,
+                MutationOp::Lock | MutationOp::SharedLock => KeyChange::Lock,
+                MutationOp::CheckNotExists => continue,
+            };
+            changes.insert(key, change);
+        }
+        for (key, op) in &request.operations {
+            let before = match changes.get(key) {
+                Some(KeyChange::Put(value)) => Some(value.clone()),
+                Some(KeyChange::Delete) => None,
+                Some(KeyChange::Lock) | None => self.latest_value(key)?,
+            };
+            match op.apply(before.as_deref(), commit_ts) {
+                Ok(value) => changes.insert(key, KeyChange::Put(value)),
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+        }
+        Ok(Ok(changes))
+    }
+
+    fn latest_value(&mut self, key: &Key) -> Result<Option<Bytes>, TxnError> {
+        let state = self.keys.get_mut(key).expect("all keys of the request are loaded");
+        if let Some(value) = &state.value
+            && !flaw::has(TxnFlaw::AtomicIgnoresEarlierOfBatch)
+        {
+            return Ok(value.clone());
+        }
+        let value = match self.reader.newest_data(&state.encoded, Timestamp::MAX)? {
+            Some((_, write)) => self.reader.value_of_write(&state.encoded, &write)?,
+            None => None,
+        };
+        Ok(state.value.insert(value).clone())
+    }
+
+    fn write(&mut self, key: &Key, change: KeyChange, start_ts: Timestamp, commit_ts: Timestamp) {
+        let state = self.keys.get_mut(key).expect("all keys of the request are loaded");
+        let write = match &change {
+            KeyChange::Put(value) if value.len() <= SHORT_VALUE_SIZE_MAX => {
+                Write::new(WriteKind::Put, start_ts, Some(value.clone()))
+            }
+            KeyChange::Put(value) => Write {
+                value_family: self.writer.put_value(&state.encoded, start_ts, value),
+                ..Write::new(WriteKind::Put, start_ts, None)
+            },
+            KeyChange::Delete => Write::new(WriteKind::Delete, start_ts, None),
+            KeyChange::Lock => Write::new(WriteKind::Lock, start_ts, None),
+        };
+        // The timestamp is above all records of the key, so it overlaps no rollback.
+        self.writer.put_write(&state.encoded, commit_ts, &write);
+        state.newest = (commit_ts, start_ts);
+        state.commits.insert(start_ts, commit_ts);
+        match change {
+            KeyChange::Put(value) => state.value = Some(Some(value)),
+            KeyChange::Delete => state.value = Some(None),
+            KeyChange::Lock => {}
+        }
+    }
+}
+
+impl KeyState {
+    /// Reads the lock, and the records down to `from`. A hot key has one for each concurrent
+    /// transaction, so they are read once for the whole batch.
+    fn load(
+        reader: &MvccReader<'_>,
+        encoded: EncodedKey,
+        from: Timestamp,
+    ) -> Result<Self, TxnError> {
+        let mut newest = (Timestamp::ZERO, Timestamp::ZERO);
+        let mut commits = BTreeMap::new();
+        let mut records = reader.records(&encoded, Timestamp::MAX);
+        while let Some((commit_ts, write)) = records.next()? {
+            let is_rollback = write.kind == WriteKind::Rollback;
+            if is_rollback && is_out_of_reach(commit_ts, from) {
+                continue;
+            }
+            newest = newest.max((commit_ts, write.start_ts));
+            if commit_ts < from {
+                break;
+            }
+            if !is_rollback {
+                commits.insert(write.start_ts, commit_ts);
+            }
+        }
+        Ok(Self { lock: reader.lock(&encoded)?, encoded, newest, commits, value: None })
+    }
+
+    /// Returns true if the transaction has a rollback record here. One that settles an unknown
+    /// outcome is protected, so no newer record has replaced it.
+    fn is_rolled_back(
+        &self,
+        reader: &MvccReader<'_>,
+        start_ts: Timestamp,
+    ) -> Result<bool, TxnError> {
+        if self.newest.0 < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
+            return Ok(false);
+        }
+        let record = reader.record_at(&self.encoded, start_ts)?;
+        Ok(record.is_some_and(|it| it.kind == WriteKind::Rollback || it.has_overlapped_rollback))
+    }
+}
