@@ -10,6 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Request, Response};
 use futures_util::future::BoxFuture;
 use kiva_etcd::EtcdError;
+use kiva_server_rpc::grpc::gateway::is_txn_path;
 use kiva_server_rpc::grpc::is_grpc;
 use kiva_server_rpc::monitor::log_level;
 use kiva_server_rpc::runtime::FrontService;
@@ -56,7 +57,9 @@ impl ClientFront {
 
 impl FrontService for ClientFront {
     fn claims(&self, path: &str, _: &HeaderMap) -> bool {
-        self.host.config.is_standalone() || PATHS.iter().any(|start| path.starts_with(start))
+        // The transaction service explains by itself that there are no stores.
+        (self.host.config.is_standalone() && !is_txn_path(path))
+            || PATHS.iter().any(|start| path.starts_with(start))
     }
 
     fn cors_origins(&self) -> &[String] {

@@ -61,7 +61,7 @@ impl MemoryLimit {
     }
 
     /// Returns the memory for requests on a port that is not a store's.
-    pub(crate) fn port_budget(self) -> usize {
+    pub fn port_budget(self) -> usize {
         let sixteenth = usize::try_from(self.bytes() / 16).unwrap_or(usize::MAX);
         sixteenth.clamp(PORT_MEMORY.start, PORT_MEMORY.end)
     }

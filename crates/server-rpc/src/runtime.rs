@@ -195,6 +195,11 @@ impl PortService {
         Self { grpc: self.grpc.fallback_service(proxy).with_state(()), ..self }
     }
 
+    /// Puts the routes of gRPC services in front of the present ones.
+    pub fn with_grpc_routes(self, routes: Router) -> Self {
+        Self { grpc: routes.fallback_service(self.grpc).with_state(()), ..self }
+    }
+
     /// Puts HTTP routes in front of the present ones.
     pub fn with_http_routes(self, routes: Router) -> Self {
         Self { http: routes.fallback_service(self.http).with_state(()), ..self }

@@ -43,6 +43,7 @@ const TABLE: &[Row] = &[
     ),
     row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
+    row("server-txn", "base proto net auth kv client server-rpc"),
     row(
         "server-etcd",
         "base proto metrics net api engine raftlog raftstore scheduler etcd control server-rpc \
@@ -51,12 +52,12 @@ const TABLE: &[Row] = &[
     row(
         "server-store",
         "base proto metrics net raft auth status api engine txn coprocessor raftlog raftstore kv \
-         scheduler client control server-rpc server-transport",
+         scheduler client control server-rpc server-transport server-txn",
     ),
     row(
         "server-scheduler",
         "base proto metrics net auth status api engine raftlog raftstore kv scheduler etcd client \
-         control server-rpc server-transport server-etcd",
+         control server-rpc server-transport server-txn server-etcd",
     ),
     row(
         "server",

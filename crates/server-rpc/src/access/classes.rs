@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use kiva_api::commands::{COMMANDS, CallClass};
 
-use crate::grpc::gateway::gateway_target;
+use crate::grpc::gateway::{TXN_JSON_PREFIX, gateway_target};
 use crate::grpc::unsupported::BR_BACKUP;
 use CallClass::{Client, Node, Open, Operate};
 
@@ -87,6 +87,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
     ("kivapb.Meeting", Node, "Introduce CheckMember"),
+    ("kivatxnpb.Txn", Client, "Begin Get Scan Commit Settle Watch"),
     ("kivaetcdpb.Forwarding", Node, "Forward"),
     (
         "tinykvpb.TinyKv",
@@ -181,6 +182,10 @@ pub(crate) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     if let Some(target) = gateway_target(path) {
         return class_of_method(&target);
     }
+    // The service answers a misspelt method with the names of the others.
+    if path.starts_with(TXN_JSON_PREFIX) {
+        return Some(Client);
+    }
     let is_within = |route: &str| {
         path.strip_prefix(route)
             .is_some_and(|rest| rest.is_empty() || (route != "/" && rest.starts_with('/')))
@@ -261,6 +266,8 @@ mod tests {
             (Method::GET, "/pd/api/v1/stores", Some(Client)),
             (Method::DELETE, "/pd/api/v1/store/1", Some(Operate)),
             (Method::POST, "/v3/kv/put", Some(Client)),
+            (Method::POST, "/kiva/v1/txn/commit", Some(Client)),
+            (Method::POST, "/kiva/v1/txnx", Some(Operate)),
             (Method::POST, "/v3beta/cluster/member/remove", Some(Operate)),
             (Method::GET, "/kivapb.Peers/Frames", Some(Node)),
             (Method::POST, "/backup.Backup/backup", Some(Client)),

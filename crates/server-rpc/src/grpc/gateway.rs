@@ -1,4 +1,5 @@
-//! Paths of etcd's JSON gateway. Rights and limits of a path are those of its gRPC method.
+//! Paths of etcd's JSON gateway and of the transaction service. Rights and limits of a path are
+//! those of its gRPC method.
 
 use std::sync::LazyLock;
 
@@ -6,11 +7,17 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::{Value, json};
 use tonic::Status;
 
+/// Start of the paths of the transaction service in JSON.
+pub const TXN_JSON_PREFIX: &str = "/kiva/v1/txn/";
+
+/// Start of its paths in gRPC.
+pub const TXN_GRPC_PREFIX: &str = "/kivatxnpb.Txn/";
+
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(kiva_proto::FILE_DESCRIPTOR_SET).expect("the build has encoded them")
 });
 
-/// Returns the method behind a path.
+/// Returns the method behind a path of etcd's gateway.
 pub fn method(path: &str) -> Option<MethodDescriptor> {
     let (service, method) = match path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/"))? {
         "kv/range" => ("etcdserverpb.KV", "Range"),
@@ -69,9 +76,30 @@ pub fn method(path: &str) -> Option<MethodDescriptor> {
     DESCRIPTORS.get_service_by_name(service)?.methods().find(|it| it.name() == method)
 }
 
+/// Returns the name of the gRPC method behind a JSON path of the transaction service.
+pub fn txn_method(path: &str) -> Option<&'static str> {
+    Some(match path.strip_prefix(TXN_JSON_PREFIX)? {
+        "begin" => "Begin",
+        "get" => "Get",
+        "scan" => "Scan",
+        "commit" => "Commit",
+        "settle" => "Settle",
+        "watch" => "Watch",
+        _ => return None,
+    })
+}
+
+/// True for a path of the transaction service, in gRPC or JSON.
+pub fn is_txn_path(path: &str) -> bool {
+    path.starts_with(TXN_GRPC_PREFIX) || path.starts_with(TXN_JSON_PREFIX)
+}
+
 /// Returns the path of the gRPC method behind a path.
 pub(crate) fn gateway_target(path: &str) -> Option<String> {
-    method(path).as_ref().map(grpc_path)
+    match txn_method(path) {
+        Some(name) => Some(format!("{TXN_GRPC_PREFIX}{name}")),
+        None => method(path).as_ref().map(grpc_path),
+    }
 }
 
 /// Returns the path of a method.

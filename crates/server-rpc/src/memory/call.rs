@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use crate::access;
 use crate::call_deadline::client_timeout;
-use crate::grpc::gateway::{error_json, gateway_target};
+use crate::grpc::gateway::{TXN_GRPC_PREFIX, error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
 use crate::limits::{
     ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, STORE_WAIT_MAX,
@@ -87,13 +87,15 @@ impl CallMemory {
             method: OnceLock::new(),
             state: Mutex::default(),
         });
-        if !call.is_grpc || call.is_batch || is_gzip(request.headers()) {
+        let is_txn = call.path().starts_with(TXN_GRPC_PREFIX);
+        if !call.is_grpc || call.is_batch || is_txn || is_gzip(request.headers()) {
             request.extensions_mut().insert(call.clone());
         }
         call
     }
 
-    /// Returns the account of a batch stream, of a compressed request, or of one that is not gRPC.
+    /// Returns the account of a batch stream, of a compressed request, of one to the transaction
+    /// service, or of one that is not gRPC.
     pub fn of<B>(request: &Request<B>) -> Option<Arc<Self>> {
         request.extensions().get().cloned()
     }
@@ -229,8 +231,9 @@ impl CallMemory {
         Some(self.timeout.map_or(STORE_WAIT_MAX, |timeout| timeout / 4 * 3))
     }
 
-    /// Releases the decoded messages of a stream that waits for its next one.
-    pub(crate) fn release_messages(&self) {
+    /// Releases the decoded messages of a stream that waits for its next one, or a request that its
+    /// handler counts from now on.
+    pub fn release_messages(&self) {
         let mut state = self.state();
         state.fields = None;
         if state.message.take().is_some()

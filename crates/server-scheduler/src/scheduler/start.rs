@@ -34,6 +34,7 @@ use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::reachability::AdvertisedAddress;
+use kiva_server_rpc::resources::MemoryLimit;
 use kiva_server_rpc::runtime::{
     BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger,
     blocking, cores, random_seed, serve, shutdown, spawn,
@@ -43,6 +44,7 @@ use kiva_server_transport::log_folder::{check_no_stray_log, has_log, open_log_fo
 use kiva_server_transport::network::{LocalStore, RemoteRole, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, ReplicaPorts, RunningReplicas};
+use kiva_server_txn::{ClusterAccess, TxnHost};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -331,9 +333,10 @@ impl<'a> MemberStart<'a> {
         };
         let users = self.users.as_ref().map(|users| users.table.clone());
         let connections = self.config.connections;
+        let txn = self.txn_host();
         let make = move || {
             let service = scheduler.clone().into_port_service().with_http_routes(page.clone());
-            let service = service.with_connections(connections);
+            let service = txn.mount(service).with_connections(connections);
             service.with_users(users.clone()).with_front(ClientFront::start(etcd.clone()))
         };
         let address = super::local_addr(&listener)?;
@@ -349,6 +352,14 @@ impl<'a> MemberStart<'a> {
         let serving = serving.map_err(io_error("serve", address))?;
         self.monitor.add_port("client", &serving);
         Ok((serving, route, proxy))
+    }
+
+    /// Returns the transaction service. It finds the leader through this member's own port.
+    fn txn_host(&self) -> TxnHost {
+        let schedulers = vec![self.member.config.client_address.clone()];
+        let access = ClusterAccess { dialer: self.dialer.clone(), schedulers };
+        let access = (!self.config.etcd.is_standalone()).then_some(access);
+        TxnHost::new(access, MemoryLimit::of_process().port_budget(), self.stop.clone())
     }
 
     /// Makes the route of the clients, the probes and the metrics follow the leadership.

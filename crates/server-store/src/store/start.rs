@@ -47,6 +47,7 @@ use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas, open_snapshots,
 };
+use kiva_server_txn::{ClusterAccess, TxnHost};
 use tonic::service::Routes;
 
 use super::metrics::StoreMetrics;
@@ -371,6 +372,9 @@ impl<'a> StoreStart<'a> {
         let inline_runner = running.threads.inline_runner();
         let users = self.users.clone();
         let connections = self.config.connections;
+        let schedulers = self.schedulers.clone();
+        let access = ClusterAccess { dialer: self.dialer.clone(), schedulers };
+        let txn = TxnHost::new(Some(access), as_usize(self.memory.requests), stop.clone());
         let make = move || {
             let wakeups = WakeBatch::default();
             let inline_runner = inline_runner.clone();
@@ -397,7 +401,8 @@ impl<'a> StoreStart<'a> {
                 .add_service(replicas.clone().into_server())
                 .add_service(recovery.clone().into_server())
                 .add_service(health_service);
-            PortService::new(grpc, http::with_server_header(SERVER_NAME, HttpRouter::new()))
+            let pages = http::with_server_header(SERVER_NAME, HttpRouter::new());
+            txn.mount(PortService::new(grpc, pages))
                 .with_memory_accounting(StoreAdmission {
                     limits: executor.admission().clone(),
                     count_refusal: Arc::new(move |busy| executor.count_refusal(busy)),

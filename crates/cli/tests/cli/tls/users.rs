@@ -1,5 +1,7 @@
 //! Users and roles.
 
+mod txn_service;
+
 use kiva_client::{Client, Options};
 use kiva_net::{TlsCredentials, TlsFiles};
 use kiva_proto::pdpb::pd_client::PdClient;

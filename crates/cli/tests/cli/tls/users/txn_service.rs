@@ -1,0 +1,107 @@
+//! Rights of the callers of the transaction service.
+
+use kiva_client::{Client, Options};
+use kiva_proto::kivatxnpb::GetRequest;
+use kiva_proto::kivatxnpb::txn_client::TxnClient;
+use serde_json::json;
+use tonic::Code;
+
+use super::{WithUsers, channel};
+use crate::txn_service::http::{JsonApi, put};
+
+impl WithUsers {
+    /// Returns the service of the store, which enforces a change before `ctl` returns.
+    async fn api(&self, user: &str) -> JsonApi {
+        let members = [&self.cluster.address];
+        let root = Client::connect_over(self.dir.dialer("root"), members, Options::default());
+        let stores = root.await.unwrap().scheduler().stores().await.unwrap();
+        JsonApi::new(self.dir.dialer(user), &stores[0].address)
+    }
+}
+
+#[tokio::test]
+async fn a_caller_has_its_own_rights_and_not_those_of_the_server() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let member = &it.cluster.address;
+    let store = it.api("root").await.address;
+    it.ctl("root", "role grant billing write --txn --prefix log/").done();
+    it.ctl("root", "role grant billing read --txn --prefix late").done();
+    it.api("root").await.write(vec![put("pub/1", "news"), put("secret/1", "hidden")]).await;
+    for address in [member, &store] {
+        let ann = JsonApi::new(it.dir.dialer("ann"), address);
+        // A member enforces the last change a moment after the store.
+        while ann.call("get", json!({"keys": ["late"]})).await.1["pairs"] != json!([])
+            || ann.call("get", json!({"keys": ["secret/1"]})).await.0 == 200
+        {}
+        ann.write(vec![put("inv/1", "a"), put("log/1", "b")]).await;
+        assert_eq!(ann.value("pub/1").await, "news");
+        let ts = ann.begin().await;
+        let reading =
+            |read| json!({"start_ts": ts, "mutations": [put("inv/1", "")], "reads": [read]});
+        let add = json!({"op": "add", "key": "log/n", "operand": 1});
+        for (method, request, reason) in [
+            ("get", json!({"keys": ["pub/1", "secret/1"]}), "\"ann\" may not read this"),
+            ("scan", json!({"range": {"start": "inv/"}}), "may not read all"),
+            ("watch", json!({"range": {"prefix": "secret/"}}), "may not read all"),
+            ("commit", json!({"mutations": [put("inv/1", ""), put("pub/1", "")]}), "not write"),
+            ("commit", json!({"mutations": [add]}), "may not read and write"),
+            ("commit", reading(json!({"key": "secret/1"})), "may not read this"),
+            ("commit", reading(json!({})), "may not read all"),
+            ("settle", json!({"start_ts": ts, "key": "pub/1"}), "may not write"),
+        ] {
+            ann.refused(method, request, "denied", reason).await;
+        }
+        assert_eq!(ann.call("put", json!({})).await.0, 404);
+        for (dialer, status) in [(it.dir.dialer("bob"), 403), (it.dir.anonymous(), 401)] {
+            assert_eq!(JsonApi::new(dialer, address).call("begin", json!({})).await.0, status);
+        }
+        let mut grpc = TxnClient::new(channel(&it.dir.dialer("ann"), address));
+        let get = |key: &'static str| GetRequest { keys: vec![key.into()], ..Default::default() };
+        assert_eq!(grpc.get(get("inv/1")).await.unwrap().into_inner().pairs[0].value, "a");
+        assert_eq!(grpc.get(get("secret/1")).await.unwrap_err().code(), Code::PermissionDenied);
+    }
+}
+
+#[tokio::test]
+async fn a_caller_goes_on_although_its_token_has_keys_of_others() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let root = it.api("root").await;
+    let ann = it.api("ann").await;
+    let write = |ts| json!({"start_ts": ts, "mutations": [put("secret/1", "a")]});
+    let late = root.begin().await;
+    root.write(vec![put("secret/1", "b")]).await;
+    let retry = root.refused("commit", write(late), "conflict", "").await["retry"].take();
+
+    let start_ts = ann.ok("begin", json!({"retry": retry})).await["start_ts"].take();
+    let commit = json!({"start_ts": start_ts, "mutations": [put("inv/1", "c")], "retry": retry});
+    ann.ok("commit", commit).await;
+}
+
+#[tokio::test]
+async fn a_revoked_permission_ends_a_watch() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let mut watch = it.api("ann").await.watch(json!({"range": {"prefix": "pub/"}})).await;
+    it.api("root").await.write(vec![put("pub/1", "news")]).await;
+    assert_eq!(watch.next_change().await["type"], "commit");
+    it.ctl("root", "role revoke billing read --txn --prefix pub/").done();
+    it.api("root").await.write(vec![put("pub/2", "hidden")]).await;
+    assert_eq!(watch.next_change().await["code"], "denied");
+}
+
+#[tokio::test]
+async fn keys_and_grants_belong_to_one_keyspace() {
+    let it = WithUsers::start(&["--stores", "1", "--api-version", "2"], "--api-version 2");
+    it.ctl("root", "keyspace add other --api-version 2").done();
+    let root = it.api("root").await;
+    let ann = it.api("ann").await;
+    ann.write(vec![put("inv/1", "a")]).await;
+    assert_eq!(it.ctl("ann", "txn get inv/1 --api-version 2").done().trim_end(), "a");
+    let scan = |keyspace| json!({"keyspace": keyspace, "range": {}});
+    assert_eq!(root.ok("scan", scan("other")).await["pairs"], json!([]));
+    root.refused("scan", scan("missing"), "invalid", "").await;
+    ann.refused("get", json!({"keyspace": "other", "keys": ["inv/1"]}), "denied", "read").await;
+
+    it.ctl("root", "role grant billing read --txn --api-version 2").done();
+    assert_eq!(ann.ok("scan", scan("DEFAULT")).await["pairs"][0]["key"], "inv/1");
+    ann.refused("scan", scan("other"), "denied", "may not read all").await;
+}

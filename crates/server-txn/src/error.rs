@@ -1,0 +1,171 @@
+//! Errors of the service, by what the caller does next.
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use kiva_base::{KeyError, RegionError};
+use kiva_client::{CommitError, ConnectError, FeedError, SchedulerError, TxnReadError};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Status};
+
+/// Trailer with the [name](TxnError::name) of an error. It tells the errors of the service from
+/// those of the connection, which have the same status codes.
+const CODE_TRAILER: &str = "kiva-code";
+
+/// Trailer with the token of a conflict.
+const RETRY_TRAILER: &str = "kiva-retry-bin";
+
+/// Error of a call. Only [`Self::Unknown`] can mean that a transaction is committed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TxnError {
+    /// Another transaction has won: start again.
+    #[error("{reason}")]
+    Conflict {
+        /// Cause of the conflict.
+        reason: String,
+        /// [Token](crate::token) for the next attempt.
+        retry: Bytes,
+    },
+    /// The transaction may be committed.
+    #[error("{0}")]
+    Unknown(String),
+    /// The same call may succeed later, or on another server.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The request is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The caller lacks a right.
+    #[error("{0}")]
+    Denied(String),
+    /// Garbage collection has passed the timestamp.
+    #[error("{0}")]
+    TooOld(String),
+    /// The request or its response exceeds a limit.
+    #[error("{0}")]
+    TooLarge(String),
+}
+
+impl TxnError {
+    pub(crate) fn invalid(reason: impl Into<String>) -> Self {
+        Self::Invalid(reason.into())
+    }
+
+    pub(crate) fn stopping() -> Self {
+        Self::Unavailable("the server is stopping: use another one".into())
+    }
+
+    /// Converts the error of a commit. A conflict gets the token from `retry`; without one, there
+    /// is nothing to read again, and the same call may succeed.
+    pub(crate) fn of_commit(error: CommitError, retry: impl FnOnce() -> Option<Bytes>) -> Self {
+        let reason = error.to_string();
+        match error {
+            CommitError::Undetermined { start_ts, last, .. } => Self::Unknown(format!(
+                "the outcome of transaction {} is unknown: {last}; ask `settle`",
+                start_ts.0
+            )),
+            CommitError::Refused(KeyError::TooOld { .. })
+            | CommitError::RolledBack(KeyError::TooOld { .. }) => Self::TooOld(reason),
+            CommitError::Conflict(_) | CommitError::RolledBack(_) | CommitError::Deadlock(_) => {
+                match retry() {
+                    Some(retry) => Self::Conflict { reason, retry },
+                    None => Self::Unavailable(reason),
+                }
+            }
+            CommitError::Region(error) => Self::of_region(&error, reason),
+            CommitError::Scheduler(error) => error.into(),
+            CommitError::GaveUp(_) | CommitError::Unserved(_) => Self::Unavailable(reason),
+            CommitError::AlreadyExists(_) | CommitError::Refused(_) | CommitError::Malformed(_) => {
+                Self::Invalid(reason)
+            }
+        }
+    }
+
+    fn of_region(error: &RegionError, reason: String) -> Self {
+        match error {
+            RegionError::EntryTooLarge { .. } | RegionError::ResponseTooLarge { .. } => {
+                Self::TooLarge(reason)
+            }
+            _ => Self::Unavailable(reason),
+        }
+    }
+
+    /// Returns the name by which callers tell errors apart.
+    pub fn name(&self) -> &'static str {
+        self.codes().0
+    }
+
+    pub(crate) fn http_status(&self) -> StatusCode {
+        self.codes().1
+    }
+
+    fn codes(&self) -> (&'static str, StatusCode, Code) {
+        match self {
+            Self::Conflict { .. } => ("conflict", StatusCode::CONFLICT, Code::Aborted),
+            Self::Unknown(_) => ("unknown", StatusCode::GATEWAY_TIMEOUT, Code::Unknown),
+            Self::Unavailable(_) => {
+                ("unavailable", StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
+            }
+            Self::Invalid(_) => ("invalid", StatusCode::BAD_REQUEST, Code::InvalidArgument),
+            Self::Denied(_) => ("denied", StatusCode::FORBIDDEN, Code::PermissionDenied),
+            Self::TooOld(_) => ("too_old", StatusCode::GONE, Code::OutOfRange),
+            Self::TooLarge(_) => {
+                ("too_large", StatusCode::PAYLOAD_TOO_LARGE, Code::ResourceExhausted)
+            }
+        }
+    }
+}
+
+impl From<TxnError> for Status {
+    fn from(error: TxnError) -> Self {
+        let (name, _, code) = error.codes();
+        let mut trailers = MetadataMap::new();
+        trailers.insert(CODE_TRAILER, MetadataValue::from_static(name));
+        if let TxnError::Conflict { retry, .. } = &error {
+            trailers.insert_bin(RETRY_TRAILER, MetadataValue::from_bytes(retry));
+        }
+        Self::with_metadata(code, error.to_string(), trailers)
+    }
+}
+
+impl From<SchedulerError> for TxnError {
+    fn from(error: SchedulerError) -> Self {
+        match error {
+            SchedulerError::Refused(_) => Self::Invalid(error.to_string()),
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<ConnectError> for TxnError {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Scheduler(error) => error.into(),
+            _ => Self::Unavailable(format!("the server cannot reach its scheduler: {error}")),
+        }
+    }
+}
+
+impl From<TxnReadError> for TxnError {
+    fn from(error: TxnReadError) -> Self {
+        let reason = error.to_string();
+        match error {
+            TxnReadError::TooOld { .. } => Self::TooOld(reason),
+            TxnReadError::Region(error) => Self::of_region(&error, reason),
+            TxnReadError::Scheduler(error) => error.into(),
+            TxnReadError::GaveUp(_) | TxnReadError::Unserved(_) => Self::Unavailable(reason),
+            TxnReadError::Refused(_) | TxnReadError::Malformed(_) => Self::Invalid(reason),
+        }
+    }
+}
+
+impl From<FeedError> for TxnError {
+    fn from(error: FeedError) -> Self {
+        match error {
+            FeedError::Read(error) => error.into(),
+            FeedError::Scheduler(error) => error.into(),
+            FeedError::TooOld { .. } => Self::TooOld(error.to_string()),
+            FeedError::InvalidStart { .. } => Self::Invalid(error.to_string()),
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Change feeds as streams of responses. A feed reads only when its caller asks for an event, so a
+//! slow caller costs no more memory than a fast one.
+
+use std::vec;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use kiva_auth::Permission::Read;
+use kiva_base::{Clock, KeyRange, Timestamp};
+use kiva_client::{CommittedTxn, Feed, FeedEvent, KeyChange, KvPair};
+use kiva_proto::kivatxnpb::watch_response::Event;
+use kiva_proto::kivatxnpb::{self as message, WatchRequest};
+use kiva_server_rpc::access::Caller;
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::runtime::Shutdown;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{TxnService, encode_pairs, pair_size};
+use crate::admission::CallOrigin;
+use crate::error::TxnError;
+use crate::keyspaces::Keyspace;
+use crate::limits::{SNAPSHOT_EVENT_SIZE_MAX, WATCH_BUFFER_SIZE, WATCH_IDLE_INTERVAL};
+use crate::rights;
+use crate::wire::ValidWatch;
+
+/// Running watch.
+struct ServedWatch {
+    feed: Feed,
+    access: WatchAccess,
+    shutdown: Shutdown,
+    /// Timestamp and unsent pairs of the last snapshot event.
+    snapshot: (Timestamp, vec::IntoIter<KvPair>),
+    /// Position of the feed, if no other event has followed it.
+    resolved: Option<Timestamp>,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// Caller of a watch, with the keys that it has to be allowed to read.
+struct WatchAccess {
+    caller: Option<Caller>,
+    keyspace: Keyspace,
+    range: KeyRange,
+}
+
+impl TxnService {
+    /// Starts a watch. Its stream ends only with an error.
+    pub(crate) async fn watch(
+        &self,
+        origin: CallOrigin,
+        request: WatchRequest,
+    ) -> Result<BoxStream<'static, Result<Event, TxnError>>, TxnError> {
+        let keyspace = self.keyspace(&request.keyspace).await?;
+        let ValidWatch { range, after, with_snapshot, with_old_values } =
+            ValidWatch::decode(request)?;
+        let mut builder = keyspace.client.watch(range.clone());
+        let access = WatchAccess { caller: origin.caller, keyspace, range };
+        access.check()?;
+        let _slot = self.limits.admit_watch()?;
+        builder = builder.with_resets().with_buffer_size(WATCH_BUFFER_SIZE);
+        if let Some(after) = after {
+            builder = builder.after(after);
+        }
+        if with_snapshot {
+            builder = builder.with_snapshot();
+        }
+        if with_old_values {
+            builder = builder.with_old_values();
+        }
+        let watch = ServedWatch {
+            feed: self.until_shutdown(builder.start()).await?,
+            access,
+            shutdown: self.shutdown.clone(),
+            snapshot: Default::default(),
+            resolved: None,
+            _slot,
+        };
+        let events = stream::unfold(Some(watch), |watch| async move {
+            let mut watch = watch?;
+            let event = watch.next().await;
+            let rest = event.is_ok().then_some(watch);
+            Some((event, rest))
+        });
+        Ok(events.boxed())
+    }
+}
+
+impl ServedWatch {
+    async fn next(&mut self) -> Result<Event, TxnError> {
+        let mut idle = SystemClock.sleep(WATCH_IDLE_INTERVAL);
+        loop {
+            let has_pairs = !self.snapshot.1.as_slice().is_empty();
+            let event = tokio::select! {
+                biased;
+                () = self.shutdown.requested() => return Err(TxnError::stopping()),
+                () = async {}, if has_pairs => Some(self.snapshot_part()),
+                () = &mut idle => {
+                    idle = SystemClock.sleep(WATCH_IDLE_INTERVAL);
+                    self.resolved.map(|ts| Event::Resolved(ts.0))
+                }
+                event = self.feed.next() => self.on_event(event?)?,
+            };
+            // After the wait, so that nothing is sent that was committed after a revocation.
+            self.access.check()?;
+            if let Some(event) = event {
+                return Ok(event);
+            }
+        }
+    }
+
+    /// Returns the response to an event of the feed, unless it can wait.
+    fn on_event(&mut self, event: Option<FeedEvent>) -> Result<Option<Event>, TxnError> {
+        let was_idle = self.resolved.take().is_some();
+        Ok(match event {
+            Some(FeedEvent::Resolved(ts)) => {
+                self.resolved = Some(ts);
+                (!was_idle).then_some(Event::Resolved(ts.0))
+            }
+            Some(FeedEvent::Snapshot { version, pairs }) => {
+                self.snapshot = (version, pairs.into_iter());
+                None
+            }
+            Some(FeedEvent::Commit(txn)) => Some(encode_commit(txn)),
+            Some(FeedEvent::Reset(range)) => Some(Event::Reset(message::Range {
+                start: range.start().clone(),
+                end: range.end().clone(),
+                ..Default::default()
+            })),
+            _ => return Err(TxnError::Unavailable("the feed has ended: watch again".into())),
+        })
+    }
+
+    /// Takes the next pairs of the snapshot, at least one.
+    fn snapshot_part(&mut self) -> Event {
+        let (ts, pairs) = &mut self.snapshot;
+        let sizes = pairs.as_slice().iter().scan(0, |size, pair| {
+            *size += pair_size(pair);
+            Some(*size)
+        });
+        let count = sizes.take_while(|size| *size <= SNAPSHOT_EVENT_SIZE_MAX).count().max(1);
+        Event::Snapshot(message::Snapshot { ts: ts.0, pairs: encode_pairs(pairs.take(count)) })
+    }
+}
+
+impl WatchAccess {
+    fn check(&self) -> Result<(), TxnError> {
+        let Self { caller, keyspace, range } = self;
+        rights::check(caller.as_ref(), keyspace, "Txn.Watch", |rights| rights.range(Read, range))
+    }
+}
+
+fn encode_commit(txn: CommittedTxn) -> Event {
+    let change = |KeyChange { key, value, old_value, .. }: KeyChange| message::Change {
+        key: key.0,
+        value,
+        old_value,
+    };
+    Event::Commit(message::CommittedTxn {
+        start_ts: txn.start_ts.0,
+        commit_ts: txn.commit_ts.0,
+        complete: txn.is_complete,
+        changes: txn.changes.into_iter().map(change).collect(),
+    })
+}

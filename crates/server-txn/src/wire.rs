@@ -1,0 +1,216 @@
+//! Validation of requests, which gRPC and JSON share.
+
+use bytes::Bytes;
+use kiva_base::{Key, KeyRange, Order, Timestamp};
+use kiva_client::{Priority, Transaction};
+use kiva_kv::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
+use kiva_proto::kivatxnpb::mutation::Op;
+use kiva_proto::kivatxnpb::{
+    CommitRequest, GetRequest, Mutation, Range, ScanRequest, SettleRequest, WatchRequest,
+};
+
+use crate::error::TxnError;
+use crate::limits::{BOUND_SIZE_MAX, PAGE_PAIRS_MAX};
+use crate::token;
+
+/// Valid get. Without a timestamp it takes a new one.
+pub(crate) struct ValidGet {
+    pub(crate) start_ts: Option<Timestamp>,
+    pub(crate) keys: Vec<Key>,
+}
+
+/// Valid scan. Its limit is at least one.
+pub(crate) struct ValidScan {
+    pub(crate) start_ts: Option<Timestamp>,
+    pub(crate) range: KeyRange,
+    pub(crate) limit: usize,
+    pub(crate) order: Order,
+}
+
+/// Valid commit. It has reads only if it has a start timestamp.
+pub(crate) struct ValidCommit {
+    pub(crate) start_ts: Option<Timestamp>,
+    pub(crate) writes: Vec<(Key, KeyWrite)>,
+    pub(crate) read_keys: Vec<Key>,
+    pub(crate) read_ranges: Vec<KeyRange>,
+    pub(crate) scanned: Vec<KeyRange>,
+}
+
+/// Effect of a mutation on its key.
+pub(crate) enum KeyWrite {
+    Put(Bytes),
+    Delete,
+    Add(i64),
+    Min(i64),
+    Max(i64),
+    PutCommitTs,
+}
+
+/// Valid question for an outcome.
+pub(crate) struct ValidSettle {
+    pub(crate) start_ts: Timestamp,
+    pub(crate) key: Key,
+}
+
+/// Valid start of a watch.
+pub(crate) struct ValidWatch {
+    pub(crate) range: KeyRange,
+    pub(crate) after: Option<Timestamp>,
+    pub(crate) with_snapshot: bool,
+    pub(crate) with_old_values: bool,
+}
+
+impl ValidGet {
+    pub(crate) fn decode(request: GetRequest) -> Result<Self, TxnError> {
+        Ok(Self { start_ts: timestamp(request.start_ts)?, keys: all(request.keys, key)? })
+    }
+}
+
+impl ValidScan {
+    pub(crate) fn decode(request: ScanRequest) -> Result<Self, TxnError> {
+        Ok(Self {
+            start_ts: timestamp(request.start_ts)?,
+            range: required_range(request.range)?,
+            limit: match request.limit {
+                0 => PAGE_PAIRS_MAX,
+                limit => PAGE_PAIRS_MAX.min(limit as usize),
+            },
+            order: if request.reverse { Order::Reverse } else { Order::Forward },
+        })
+    }
+}
+
+impl ValidCommit {
+    pub(crate) fn decode(request: CommitRequest) -> Result<Self, TxnError> {
+        let commit = Self {
+            start_ts: timestamp(request.start_ts)?,
+            writes: all(request.mutations, write)?,
+            read_keys: all(request.read_keys, key)?,
+            read_ranges: all(request.read_ranges, range)?,
+            scanned: all(request.scanned, range)?,
+        };
+        if commit.has_reads() && commit.start_ts.is_none() {
+            return Err(TxnError::invalid("a commit with reads needs the `start_ts` of the reads"));
+        }
+        Ok(commit)
+    }
+
+    pub(crate) fn has_reads(&self) -> bool {
+        !self.read_keys.is_empty() || !self.read_ranges.is_empty()
+    }
+
+    /// Repeats in `txn` what the caller has done.
+    pub(crate) fn replay(&self, txn: &mut Transaction) {
+        for key in &self.read_keys {
+            txn.add_read_key(key.clone());
+        }
+        for range in &self.read_ranges {
+            txn.add_read_range(range.clone());
+        }
+        for range in &self.scanned {
+            txn.add_requested_range(range.clone());
+        }
+        for (key, write) in &self.writes {
+            let key = key.clone();
+            match write {
+                KeyWrite::Put(value) => txn.put(key, value.clone()),
+                KeyWrite::Delete => txn.delete(key),
+                KeyWrite::Add(operand) => txn.add(key, *operand),
+                KeyWrite::Min(operand) => txn.min(key, *operand),
+                KeyWrite::Max(operand) => txn.max(key, *operand),
+                KeyWrite::PutCommitTs => txn.put_commit_ts(key),
+            }
+        }
+    }
+}
+
+impl ValidSettle {
+    pub(crate) fn decode(request: SettleRequest) -> Result<Self, TxnError> {
+        let missing = || TxnError::invalid("`settle` needs the `start_ts` of the transaction");
+        let start_ts = timestamp(request.start_ts)?.ok_or_else(missing)?;
+        Ok(Self { start_ts, key: key(request.key)? })
+    }
+}
+
+impl ValidWatch {
+    pub(crate) fn decode(request: WatchRequest) -> Result<Self, TxnError> {
+        Ok(Self {
+            range: required_range(request.range)?,
+            after: timestamp(request.after)?,
+            with_snapshot: request.snapshot,
+            with_old_values: request.old_values,
+        })
+    }
+}
+
+/// Decodes the token of a request, if it has one.
+pub(crate) fn priority(retry: &[u8]) -> Result<Option<Priority>, TxnError> {
+    (!retry.is_empty()).then(|| token::decode(retry)).transpose()
+}
+
+fn all<T, V>(items: Vec<T>, decode: fn(T) -> Result<V, TxnError>) -> Result<Vec<V>, TxnError> {
+    items.into_iter().map(decode).collect()
+}
+
+fn timestamp(number: u64) -> Result<Option<Timestamp>, TxnError> {
+    match Timestamp(number) {
+        Timestamp::ZERO => Ok(None),
+        // Stores take it for "the latest version", which is no snapshot.
+        Timestamp::MAX => Err(TxnError::invalid("the timestamp is in the future: use `begin`")),
+        ts => Ok(Some(ts)),
+    }
+}
+
+fn key(bytes: Bytes) -> Result<Key, TxnError> {
+    within(bytes, "key", KEY_SIZE_MAX).map(Key)
+}
+
+fn within(bytes: Bytes, name: &str, size_max: usize) -> Result<Bytes, TxnError> {
+    let size = bytes.len();
+    if size <= size_max {
+        return Ok(bytes);
+    }
+    let reason = format!("a {name} of {size} bytes is above the limit of {size_max} bytes");
+    Err(TxnError::TooLarge(reason))
+}
+
+fn required_range(given: Option<Range>) -> Result<KeyRange, TxnError> {
+    range(given.ok_or_else(|| TxnError::invalid("`range` is missing: an empty one is all keys"))?)
+}
+
+fn range(Range { start, end, prefix }: Range) -> Result<KeyRange, TxnError> {
+    let bound = |bytes| within(bytes, "bound", BOUND_SIZE_MAX);
+    if prefix.is_empty() {
+        KeyRange::new(bound(start)?, bound(end)?).ok_or_else(|| {
+            TxnError::invalid("a range ends before its start: `start` is always the lower bound")
+        })
+    } else if start.is_empty() && end.is_empty() {
+        Ok(KeyRange::prefix(bound(prefix)?))
+    } else {
+        Err(TxnError::invalid("a range has either `prefix`, or `start` and `end`"))
+    }
+}
+
+fn write(mutation: Mutation) -> Result<(Key, KeyWrite), TxnError> {
+    let Mutation { op, key: written, value, operand } = mutation;
+    let write = match (Op::try_from(op), value.is_empty(), operand) {
+        (Ok(Op::Put), _, 0) => KeyWrite::Put(within(value, "value", VALUE_SIZE_MAX)?),
+        (Ok(Op::Delete), true, 0) => KeyWrite::Delete,
+        (Ok(Op::Add), true, _) => KeyWrite::Add(operand),
+        (Ok(Op::Min), true, _) => KeyWrite::Min(operand),
+        (Ok(Op::Max), true, _) => KeyWrite::Max(operand),
+        (Ok(Op::PutCommitTs), true, 0) => KeyWrite::PutCommitTs,
+        (Ok(Op::Unspecified) | Err(_), ..) => {
+            return Err(TxnError::invalid("a mutation has no `op` that this server knows"));
+        }
+        _ => return Err(wrong_arguments()),
+    };
+    Ok((key(written)?, write))
+}
+
+pub(crate) fn wrong_arguments() -> TxnError {
+    TxnError::invalid(
+        "a mutation has the wrong fields: put has `value`; add, min and max have `operand`; the \
+         others have neither",
+    )
+}
