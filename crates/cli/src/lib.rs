@@ -52,7 +52,7 @@ use kiva_console::output::{Output, wants_colour};
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Exit status: 0 success, 1 refused or not found, 2 usage error, 3 unreachable or \
-timed out, 4 outcome unknown.
+timed out, 4 outcome unknown, 5 conflict (only with `ctl txn --detailed-exit-code`).
 
 Examples:
   kiva playground                       a cluster on 127.0.0.1:2379 until Ctrl-C

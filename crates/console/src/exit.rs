@@ -7,6 +7,7 @@
 //! | 2 | usage error: wrong command line or configuration |
 //! | 3 | unreachable or timed out; nothing was changed |
 //! | 4 | outcome unknown: the change may have happened |
+//! | 5 | conflict or locked key, with `kiva ctl txn --detailed-exit-code`; otherwise it is 1 |
 
 use std::fmt::Display;
 use std::io;
@@ -31,6 +32,8 @@ pub enum ExitStatus {
     Unreachable = 3,
     /// Outcome unknown: the change may have happened.
     Unknown = 4,
+    /// Conflict, deadlock or locked key; nothing was changed, and another attempt may succeed.
+    Conflict = 5,
 }
 
 impl From<ExitStatus> for ExitCode {

@@ -65,6 +65,11 @@ impl Output {
         self.json
     }
 
+    /// True after a failed write, from which on all output is discarded.
+    pub fn has_failed(&self) -> bool {
+        self.error.is_some()
+    }
+
     /// Writes a line of text.
     pub fn line(&mut self, line: &str) -> io::Result<()> {
         self.bytes(line.as_bytes())?;

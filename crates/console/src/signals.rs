@@ -22,9 +22,22 @@ impl Signals {
 
     /// Resolves after one of the signals.
     pub async fn received(&mut self) {
+        self.next().await;
+    }
+
+    /// Returns the result of `work`, or drops it at a signal.
+    pub async fn interrupt<T>(&mut self, work: impl Future<Output = T>) -> Result<T, StopSignal> {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+            biased;
+            signal = self.next() => Err(signal),
+            result = work => Ok(result),
+        }
+    }
+
+    async fn next(&mut self) -> StopSignal {
+        tokio::select! {
+            _ = self.interrupt.recv() => StopSignal(SignalKind::interrupt()),
+            _ = self.terminate.recv() => StopSignal(SignalKind::terminate()),
         }
     }
 
@@ -36,5 +49,17 @@ impl Signals {
             // Lets the runtime process pending events once.
             () = tokio::task::yield_now() => false,
         }
+    }
+}
+
+/// Signal that has interrupted a command.
+#[derive(Debug, Clone, Copy)]
+pub struct StopSignal(SignalKind);
+
+impl StopSignal {
+    /// Ends the process with the status that a shell shows for this signal. Unlike a return from
+    /// `main`, it does not wait for a thread that reads standard input.
+    pub fn exit(self) -> ! {
+        std::process::exit(128 + self.0.as_raw_value())
     }
 }

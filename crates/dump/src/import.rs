@@ -135,6 +135,10 @@ async fn run(
         }
         Err(failure) => Err(failure),
     };
+    if let ImportSink::Txn(client) = &sink {
+        // A failed batch is rolled back in the background.
+        client.close().await;
+    }
     bar.finish_and_clear();
     match outcome {
         Ok(remarks) => {

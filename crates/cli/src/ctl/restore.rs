@@ -7,8 +7,8 @@ use clap::Args;
 use indicatif::HumanBytes;
 use kiva_backup::time::{format_time, parse_time};
 use kiva_backup::{
-    BackupError, ClusterChanges, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState,
-    unfinished_restore,
+    BackupError, BackupJob, ClusterChanges, PrefixRewrite, RestoreReport, RestoreRequest,
+    RestoreState, unfinished_restore,
 };
 use kiva_base::Timestamp;
 use kiva_client::rpc::MetadataChange;
@@ -18,7 +18,7 @@ use kiva_console::output::{Output, counted, note, printable};
 use serde_json::{Value, json};
 
 use super::backup::flags::{
-    ConcurrencyArg, SelectionArgs, connect, named, open_location, parse_rate, start_job,
+    ConcurrencyArg, SelectionArgs, connect, named, open_location, parse_rate,
 };
 use super::backup::inspect::describe;
 use super::backup::report::StageBar;
@@ -88,9 +88,13 @@ pub(crate) async fn run(
     let bar = StageBar::new();
     let location = location.with_series(args.series.clone());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
-    let job = start_job(connection, &location, limits, &bar).await?;
+    let client = connect(connection).await?;
+    let job = BackupJob::new(client.clone(), &location, limits, &bar).await;
+    let job = job.map_err(exit::from_backup)?;
     let report =
         if args.dry_run { job.plan_restore(&request).await } else { job.restore(&request).await };
+    // A failed batch is rolled back in the background.
+    client.close().await;
     bar.finish();
     show(&report.map_err(exit::from_backup)?, args, out)?;
     Ok(ExitStatus::Done)

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::Once;
 
 use bytes::Bytes;
 use clap::Args;
@@ -35,22 +36,6 @@ impl ScanArgs {
     /// Returns the range.
     pub(crate) fn range(&self, encoding: Encoding) -> Result<KeyRange, CliError> {
         self.range.get(encoding)
-    }
-
-    /// Prints the result of the scan.
-    pub(crate) fn show(
-        &self,
-        pairs: &[KvPair],
-        style: Style,
-        out: &mut Output,
-    ) -> Result<(), CliError> {
-        if self.keys_only {
-            show_keys(&Vec::from_iter(pairs.iter().map(|pair| pair.key.clone())), style, out)?;
-        } else {
-            show_pairs(pairs, style, out)?;
-        }
-        self.note_limit(pairs.len());
-        Ok(())
     }
 
     /// Prints a hint at `--limit` if the scan has reached it.
@@ -120,7 +105,11 @@ impl Style {
         let is_escaped = |bytes: &[u8]| self.encoding.show(bytes).as_bytes() != bytes;
         let is_explained = self.explains && !self.is_raw && !out.is_json();
         if is_explained && shown.into_iter().any(is_escaped) {
-            kiva_console::output::note("shown with escapes; use --raw for the unchanged bytes");
+            // A long scan is printed in pages.
+            static HINT: Once = Once::new();
+            HINT.call_once(|| {
+                kiva_console::output::note("shown with escapes; use --raw for the unchanged bytes");
+            });
         }
     }
 }

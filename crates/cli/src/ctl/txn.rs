@@ -1,17 +1,27 @@
 //! `kiva ctl txn`: reads and writes in transactions.
+//!
+//! A command that may take locks closes its client before it ends, also after an error. Otherwise
+//! the next reader or writer would wait until they expire.
 
+mod pages;
 mod run;
+mod settle;
+mod statement;
+mod writes;
+
+use std::cell::Cell;
 
 use clap::{Args, Subcommand};
 use kiva_base::{Key, Timestamp};
-use kiva_client::{IsolationLevel, KvPair, Snapshot, Transaction};
+use kiva_client::{CommitError, IsolationLevel, KvPair, Snapshot};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
-use kiva_server_rpc::runtime::blocking;
-use serde_json::json;
 
+use self::pages::ScanSource;
+use self::settle::SettleArgs;
+use self::writes::{AtomicCommand, KeyWrite};
 use super::scan::{self, PlainArgs, ScanArgs, Style};
 
 /// Flags of `kiva ctl txn`.
@@ -19,12 +29,16 @@ use super::scan::{self, PlainArgs, ScanArgs, Style};
 #[command(after_help = "Examples:
   kiva ctl txn put alice 90 bob 110      atomic
   kiva ctl txn get alice
+  kiva ctl txn add alice -10             never conflicts with another add
   kiva ctl txn scan --prefix a
   kiva ctl txn get alice --at 445566778899001122
   kiva ctl txn run --serializable        statements from standard input")]
 pub(crate) struct TxnArgs {
     #[command(flatten)]
     encoding: EncodingArgs,
+    /// Exit with status 5 instead of 1 after a conflict, a deadlock, or a lock under --no-wait
+    #[arg(long, global = true)]
+    detailed_exit_code: bool,
     #[command(subcommand)]
     command: TxnCommand,
 }
@@ -57,6 +71,8 @@ enum TxnCommand {
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
     },
+    #[command(flatten)]
+    Atomic(AtomicCommand),
     /// Show keys and values in key order, as a consistent snapshot
     #[command(aliases = ["list", "ls"])]
     Scan {
@@ -72,6 +88,9 @@ enum TxnCommand {
         #[arg(long)]
         serializable: bool,
     },
+    /// Show whether a transaction is committed; one that is still running is rolled back
+    #[command(alias = "outcome", after_help = settle::HELP)]
+    Settle(SettleArgs),
 }
 
 #[derive(Debug, Args)]
@@ -87,25 +106,29 @@ pub(crate) async fn run(
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let encoding = args.encoding.get();
-    let style = |plain: &PlainArgs| Style::new(&args.encoding, plain);
-    match args.command {
-        TxnCommand::Run { serializable } => {
-            let level =
-                if serializable { IsolationLevel::Serializable } else { IsolationLevel::Snapshot };
-            let client = connection.connect(connection.options()).await?;
-            if let Some(txn) =
-                run::statements(client.begin_with(level).await?, &args.encoding, out).await?
-            {
-                commit(txn, out).await?;
-            }
-            out.flush()?;
-            blocking(run::check_end).await?;
-        }
+    let mut result = execute(args.command, &args.encoding, connection, out).await;
+    // Scripts that do not ask for more rely on status 1.
+    if let Err(failure) = &mut result
+        && failure.status == ExitStatus::Conflict
+        && !args.detailed_exit_code
+    {
+        failure.status = ExitStatus::Refused;
+    }
+    result
+}
+
+async fn execute(
+    command: TxnCommand,
+    flags: &EncodingArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let encoding = flags.get();
+    match command {
         TxnCommand::Get { key, at, plain } => {
             let key = Key(encoding.parse(&key).map_err(CliError::usage)?);
             let value = snapshot(connection, &at).await?.get(key.clone()).await?;
-            return scan::show_value(&key, value.as_deref(), style(&plain), out);
+            return scan::show_value(&key, value.as_deref(), Style::new(flags, &plain), out);
         }
         TxnCommand::Put { pairs, value_file } => {
             let pairs = match (value_file, &pairs[..]) {
@@ -118,45 +141,31 @@ pub(crate) async fn run(
                     return Err(CliError::usage("--value-file needs exactly one KEY"));
                 }
             };
-            let mut transaction = begin(connection).await?;
-            for pair in pairs {
-                transaction.put(pair.key, pair.value);
-            }
-            commit(transaction, out).await?;
+            write(&KeyWrite::puts(pairs), connection, out).await?;
         }
         TxnCommand::Delete { keys } => {
-            let keys = scan::keys(&keys, encoding)?;
-            let mut transaction = begin(connection).await?;
-            for key in keys {
-                transaction.delete(key);
-            }
-            commit(transaction, out).await?;
+            write(&KeyWrite::deletes(scan::keys(&keys, encoding)?), connection, out).await?;
         }
+        TxnCommand::Atomic(command) => write(&[command.parse(encoding)?], connection, out).await?,
         TxnCommand::Scan { scan: args, at } => {
             let range = args.range(encoding)?;
-            let limit = args.limit;
-            let snapshot = snapshot(connection, &at).await?;
-            let style = style(&args.plain);
-            if args.keys_only && !args.reverse {
-                let keys = snapshot.scan_keys(range, limit).await?;
-                scan::show_keys(&keys, style, out)?;
-                args.note_limit(keys.len());
-            } else {
-                let pairs = if args.reverse {
-                    snapshot.scan_reverse(range, limit).await?
-                } else {
-                    snapshot.scan(range, limit).await?
-                };
-                args.show(&pairs, style, out)?;
-            }
+            let source = ScanSource::Snapshot(&snapshot(connection, &at).await?);
+            pages::show(source, range, &args, flags, out).await?;
+        }
+        TxnCommand::Run { serializable } => {
+            let level =
+                if serializable { IsolationLevel::Serializable } else { IsolationLevel::Snapshot };
+            run::run(level, flags, connection, out).await?;
+        }
+        TxnCommand::Settle(args) => {
+            let key = args.key(encoding)?;
+            let client = connection.connect(connection.options()).await?;
+            let shown = settle::show(&client, args.start_ts(), key, out).await;
+            client.close().await;
+            shown?;
         }
     }
     Ok(ExitStatus::Done)
-}
-
-async fn begin(connection: &ConnectionArgs) -> Result<Transaction, CliError> {
-    let client = connection.connect(connection.options()).await?;
-    Ok(client.begin().await?)
 }
 
 async fn snapshot(connection: &ConnectionArgs, at: &AtArgs) -> Result<Snapshot, CliError> {
@@ -168,23 +177,33 @@ async fn snapshot(connection: &ConnectionArgs, at: &AtArgs) -> Result<Snapshot, 
     Ok(client.snapshot(version))
 }
 
-/// Commits, including the secondaries, because the process exits next. Prints the timestamps as
-/// JSON.
-async fn commit(transaction: Transaction, out: &mut Output) -> Result<(), CliError> {
-    let start_ts = transaction.start_ts();
-    let committed = transaction.commit_primary().await?;
-    let commit_ts = match committed {
-        Some(committed) => {
-            if let Some(secondaries) = committed.secondaries {
-                secondaries.await;
-            }
-            Some(committed.commit_ts)
+/// Commits writes in a transaction of their own.
+async fn write(
+    writes: &[KeyWrite],
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let client = connection.connect(connection.options()).await?;
+    // That of the last attempt, which is the committed one.
+    let start_ts = Cell::new(Timestamp::ZERO);
+    let committed = client.write(|txn| {
+        start_ts.set(txn.start_ts());
+        for write in writes {
+            write.apply(txn);
         }
-        None => None,
-    };
-    if out.is_json() {
-        let commit_ts = commit_ts.map(|ts| ts.0);
-        out.object(&json!({ "start_ts": start_ts.0, "commit_ts": commit_ts }))?;
+    });
+    let committed = committed.await;
+    client.close().await;
+    let key = writes.first().map(KeyWrite::key);
+    let commit_ts = committed.map_err(|error| settle::commit_failure(error, key, connection))?;
+    settle::show_commit(start_ts.get(), commit_ts, out)
+}
+
+/// Converts the error of a lock or a commit, and marks those that another attempt may avoid.
+fn contention_failure(error: CommitError) -> CliError {
+    if error.is_conflict() || error.is_locked() {
+        CliError::new(ExitStatus::Conflict, error)
+    } else {
+        error.into()
     }
-    Ok(())
 }

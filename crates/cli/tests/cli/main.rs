@@ -8,10 +8,12 @@
 //! | `connecting` | wrong addresses |
 //! | `tls` | certificates, authorization, the change to TLS under load |
 //! | `ctl` | commands, output and exit statuses |
+//! | `txn` | atomic operations, locks and outcomes of `kiva ctl txn` |
 //! | `output` | every command with a closed and with a full output |
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
 //! | `watch` | change feed |
+//! | `txn_service` | transactions and watches in JSON and gRPC |
 //! | `backup` | backup and restore |
 //! | `recover` | recovery from lost majorities |
 //! | `inspect` | consistency check, inspection of stopped stores |
@@ -42,5 +44,7 @@ mod recover;
 mod serve;
 mod status;
 mod tls;
+mod txn;
+mod txn_service;
 mod upgrade;
 mod watch;

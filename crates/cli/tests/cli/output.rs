@@ -54,6 +54,11 @@ const SCRIPT: &str = "
     ctl txn get t
     ctl txn scan
     ctl txn delete imported
+    ctl txn add n 1
+    ctl txn min n 0
+    ctl txn max n 2
+    ctl txn put-commit-ts n
+    ctl txn settle 1 n
     ctl txn run
     ctl backup create backups
     ctl backup list backups

@@ -1,96 +1,181 @@
 //! `kiva ctl txn run`: a transaction of several statements.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 
-use clap::Parser;
 use kiva_base::Key;
-use kiva_client::Transaction;
+use kiva_client::{Client, IsolationLevel, Transaction};
+use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{OnOutputError, Output, note};
+use kiva_console::signals::Signals;
 use kiva_server_rpc::runtime::blocking;
 
-use crate::ctl::scan::{self, PlainArgs, ScanArgs, Style};
+use super::pages::{self, ScanSource};
+use super::settle;
+use super::statement::{TxnStatement, parse, read_line};
+use super::writes::KeyWrite;
+use crate::ctl::scan::{self, Style};
 
 pub(super) const HELP: &str = "Statements, one per line, with quotes and comments as in a shell:
-  get KEY
-  scan [--prefix PREFIX] [--limit N] [--reverse] …
+  get KEY [--for-update [--no-wait|--skip-locked]]
+  scan [--prefix PREFIX] [--limit N] [--reverse] … [--for-update [--no-wait|--skip-locked]]
   put KEY VALUE [KEY VALUE …]
   delete KEY …
+  add|min|max KEY NUMBER
+  put-commit-ts KEY
+  settle START_TS KEY
   commit
   rollback
 
+--for-update locks the keys until the end. It waits for the locks of others; --no-wait fails
+instead, and --skip-locked leaves their keys out.
+
 Each is answered at once. Nothing is written without `commit`.";
 
-/// Longest statement in bytes: the largest request.
-const LINE_SIZE_MAX: usize = 16 * 1024 * 1024;
-
-#[derive(Parser)]
-#[command(no_binary_name = true, disable_help_subcommand = true)]
-enum TxnStatement {
-    Get {
-        #[arg(allow_negative_numbers = true)]
-        key: String,
-        #[command(flatten)]
-        plain: PlainArgs,
-    },
-    Scan(ScanArgs),
-    Put {
-        #[arg(required = true, allow_hyphen_values = true, value_name = "KEY VALUE")]
-        pairs: Vec<String>,
-    },
-    Delete {
-        #[arg(required = true, allow_hyphen_values = true, value_name = "KEY")]
-        keys: Vec<String>,
-    },
-    Commit,
-    Rollback,
+/// Runs the transaction on standard input, and leaves no locks.
+///
+/// A signal before the commit rolls back and ends the process. One during the commit has no
+/// effect, because the caller needs the outcome.
+pub(super) async fn run(
+    level: IsolationLevel,
+    flags: &EncodingArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let client = connection.connect(connection.options()).await?;
+    let txn = client.begin_with(level).await?;
+    let mut signals = Signals::listen()?;
+    let script = TxnScript { client: &client, txn, flags, written: None };
+    let ended = match signals.interrupt(script.statements(out)).await {
+        Ok(Ok(Some(script))) => script.commit(connection, out).await,
+        Ok(Ok(None)) => Ok(()),
+        Ok(Err(error)) => Err(error),
+        Err(signal) => {
+            note("interrupted: nothing is written");
+            // A second signal does not wait for a cluster that may be unreachable.
+            let _ = signals.interrupt(client.close()).await;
+            signal.exit()
+        }
+    };
+    client.close().await;
+    ended?;
+    out.flush()?;
+    // The exit status of a signal during the commit would hide its outcome.
+    if signals.was_received().await {
+        return Ok(());
+    }
+    signals.interrupt(blocking(check_end)).await.unwrap_or_else(|signal| signal.exit())
 }
 
-/// Executes statements, and returns the transaction if it is to be committed.
-pub(super) async fn statements(
-    mut txn: Transaction,
-    encoding: &EncodingArgs,
-    out: &mut Output,
-) -> Result<Option<Transaction>, CliError> {
-    let is_interactive = io::stdin().is_terminal();
-    if is_interactive {
-        note(HELP);
-    }
-    // The caller may rely on what it reads, so nothing is committed after a lost answer.
-    out.set_on_error(OnOutputError::Stop);
-    let mut number = 0;
-    let mut has_writes = false;
-    while let Some(line) = blocking(read_line).await? {
-        number += 1;
-        let executed = match parse(&line) {
-            Ok(None) => continue,
-            Ok(Some(TxnStatement::Commit)) => {
-                out.set_on_error(OnOutputError::GoOn);
-                return Ok(Some(txn));
-            }
-            Ok(Some(TxnStatement::Rollback)) => return Ok(None),
-            Ok(Some(statement)) => execute(statement, &mut txn, encoding, out).await,
-            Err(error) => Err(error),
-        };
-        match executed {
-            Ok(is_write) => has_writes |= is_write,
-            // A person can correct a typo, but the rest of a script relies on this line.
-            Err(error) if is_interactive && error.status == ExitStatus::Usage => {
-                note(&error.message)
-            }
-            Err(error) => return Err(error.with_context(format!("line {number}"))),
+/// Open transaction, which executes statements.
+struct TxnScript<'a> {
+    client: &'a Client,
+    txn: Transaction,
+    flags: &'a EncodingArgs,
+    /// First written key, by which an unknown outcome can be settled.
+    written: Option<Key>,
+}
+
+impl TxnScript<'_> {
+    /// Executes statements, and returns the transaction if it is to be committed.
+    async fn statements(mut self, out: &mut Output) -> Result<Option<Self>, CliError> {
+        let is_interactive = io::stdin().is_terminal();
+        if is_interactive {
+            note(HELP);
         }
-        out.flush()?;
+        // The caller may rely on what it reads, so nothing is committed after a lost answer.
+        out.set_on_error(OnOutputError::Stop);
+        let mut number = 0;
+        while let Some(line) = blocking(read_line).await? {
+            number += 1;
+            let executed = match parse(&line) {
+                Ok(None) => continue,
+                Ok(Some(TxnStatement::Commit)) => {
+                    out.set_on_error(OnOutputError::GoOn);
+                    return Ok(Some(self));
+                }
+                Ok(Some(TxnStatement::Rollback)) => return Ok(None),
+                Ok(Some(statement)) => self.execute(statement, out).await,
+                Err(error) => Err(error),
+            };
+            match executed {
+                Ok(()) => {}
+                // A person can correct a typo, but the rest of a script relies on this line.
+                Err(error) if is_interactive && error.status == ExitStatus::Usage => {
+                    note(&error.message)
+                }
+                Err(error) => return Err(error.with_context(format!("line {number}"))),
+            }
+            out.flush()?;
+        }
+        if self.written.is_some() {
+            return Err(CliError::usage(
+                "the input has ended without `commit`: nothing is written",
+            ));
+        }
+        Ok(None)
     }
-    if has_writes {
-        return Err(CliError::usage("the input has ended without `commit`: nothing is written"));
+
+    /// Executes a read or a write.
+    async fn execute(&mut self, statement: TxnStatement, out: &mut Output) -> Result<(), CliError> {
+        let encoding = self.flags.get();
+        match statement {
+            TxnStatement::Get { key, plain, locking } => {
+                let key = Key(encoding.parse(&key).map_err(CliError::usage)?);
+                let value = match locking.wait() {
+                    None => self.txn.get(key.clone()).await?,
+                    Some(wait) => {
+                        let found = self.txn.batch_get_for_update_with(vec![key.clone()], wait);
+                        found.await.map_err(super::contention_failure)?.pop().map(|it| it.value)
+                    }
+                };
+                scan::show_value(&key, value.as_deref(), Style::new(self.flags, &plain), out)?;
+            }
+            TxnStatement::Scan { scan: args, locking } => {
+                let source = match locking.wait() {
+                    None => ScanSource::Transaction(&self.txn),
+                    Some(_) if args.reverse => {
+                        return Err(CliError::usage(
+                            "--for-update locks keys in ascending order: leave out --reverse",
+                        ));
+                    }
+                    Some(wait) => ScanSource::ForUpdate(&mut self.txn, wait),
+                };
+                pages::show(source, args.range(encoding)?, &args, self.flags, out).await?;
+            }
+            TxnStatement::Put { pairs } => {
+                self.write(&KeyWrite::puts(scan::pairs(&pairs, encoding)?))
+            }
+            TxnStatement::Delete { keys } => {
+                self.write(&KeyWrite::deletes(scan::keys(&keys, encoding)?))
+            }
+            TxnStatement::Atomic(command) => self.write(&[command.parse(encoding)?]),
+            TxnStatement::Settle(args) => {
+                settle::show(self.client, args.start_ts(), args.key(encoding)?, out).await?;
+            }
+            TxnStatement::Commit | TxnStatement::Rollback => {}
+        }
+        Ok(())
     }
-    Ok(None)
+
+    fn write(&mut self, writes: &[KeyWrite]) {
+        for write in writes {
+            self.written.get_or_insert_with(|| write.key().clone());
+            write.apply(&mut self.txn);
+        }
+    }
+
+    async fn commit(self, connection: &ConnectionArgs, out: &mut Output) -> Result<(), CliError> {
+        let start_ts = self.txn.start_ts();
+        let committed = self.txn.commit_settled().await;
+        let failure = |error| settle::commit_failure(error, self.written.as_ref(), connection);
+        settle::show_commit(start_ts, committed.map_err(failure)?, out)
+    }
 }
 
 /// Fails if a script continues after the end of its transaction.
-pub(super) fn check_end() -> Result<(), CliError> {
+fn check_end() -> Result<(), CliError> {
     while !io::stdin().is_terminal()
         && let Some(line) = read_line()?
     {
@@ -100,66 +185,4 @@ pub(super) fn check_end() -> Result<(), CliError> {
         }
     }
     Ok(())
-}
-
-fn read_line() -> Result<Option<String>, CliError> {
-    let mut line = Vec::new();
-    match io::stdin().lock().take(LINE_SIZE_MAX as u64).read_until(b'\n', &mut line)? {
-        0 => Ok(None),
-        LINE_SIZE_MAX => Err(CliError::usage("a statement must be shorter than 16 MiB")),
-        _ => String::from_utf8(line).map(Some).map_err(|_| {
-            CliError::usage("the input is not UTF-8").with_hint("convert it, or use --hex")
-        }),
-    }
-}
-
-fn parse(line: &str) -> Result<Option<TxnStatement>, CliError> {
-    let words = shlex::split(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
-    let mut words = words.ok_or_else(|| CliError::usage("a quote is not closed"))?;
-    let Some(name) = words.first_mut() else { return Ok(None) };
-    name.make_ascii_lowercase();
-    TxnStatement::try_parse_from(words).map(Some).map_err(|error| {
-        let text = error.to_string();
-        let reason = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-        CliError::usage(Vec::from_iter(reason.split_whitespace()).join(" "))
-            .with_hint("`kiva ctl txn run --help` lists the statements")
-    })
-}
-
-/// Executes a read or a write, and returns true for a write.
-async fn execute(
-    statement: TxnStatement,
-    txn: &mut Transaction,
-    flags: &EncodingArgs,
-    out: &mut Output,
-) -> Result<bool, CliError> {
-    let encoding = flags.get();
-    match &statement {
-        TxnStatement::Get { key, plain } => {
-            let key = Key(encoding.parse(key).map_err(CliError::usage)?);
-            let value = txn.get(key.clone()).await?;
-            scan::show_value(&key, value.as_deref(), Style::new(flags, plain), out)?;
-        }
-        TxnStatement::Scan(args) => {
-            let range = args.range(encoding)?;
-            let pairs = if args.reverse {
-                txn.scan_reverse(range, args.limit).await?
-            } else {
-                txn.scan(range, args.limit).await?
-            };
-            args.show(&pairs, Style::new(flags, &args.plain), out)?;
-        }
-        TxnStatement::Put { pairs } => {
-            for pair in scan::pairs(pairs, encoding)? {
-                txn.put(pair.key, pair.value);
-            }
-        }
-        TxnStatement::Delete { keys } => {
-            for key in scan::keys(keys, encoding)? {
-                txn.delete(key);
-            }
-        }
-        TxnStatement::Commit | TxnStatement::Rollback => {}
-    }
-    Ok(matches!(statement, TxnStatement::Put { .. } | TxnStatement::Delete { .. }))
 }
