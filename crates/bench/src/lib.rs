@@ -9,16 +9,20 @@
 //! A client sends an operation, waits for the answer, and sends the next one. Threads share only a
 //! stop flag, and each has its own connections. All random choices follow from the seed. Client `c`
 //! of `n` writes only the keys `c`, `c + n`, `c + 2n`, …, so every key has a single writer, and its
-//! final value is known. Only bank accounts are shared by all clients: there the total is known.
+//! final value is known. Only bank accounts and the keys of the [contended workloads](contention)
+//! are shared by all clients: there a total is known.
 //!
 //! The same load generator drives all targets, so that a comparison measures the servers only:
 //! Kiva, etcd (`--target etcd`), and a server without storage (`--target echo`, `kiva echo`).
 
 mod bank;
+mod contention;
 mod expectation;
 mod grpc;
 mod load_generator;
+mod plan;
 mod prepare;
+mod progress;
 mod report;
 mod runtime;
 mod target;
@@ -29,7 +33,6 @@ mod workload;
 pub use grpc::echo::start_echo;
 
 use std::num::NonZeroU32;
-use std::ops::Range;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -38,14 +41,8 @@ use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
 
-use self::value::KeyFamily;
-
 /// Maximum number of keys: the key format has nine digits.
 const KEYS_MAX: u64 = 1_000_000_000;
-/// Maximum number of clients. Each is a task with one operation in flight.
-const CLIENTS_MAX: usize = 16 * 1024;
-/// Maximum number of accounts, because the audits read all of them at once.
-const ACCOUNTS_MAX: u64 = 100_000;
 
 /// Flags of `kiva bench`.
 #[derive(Debug, Args)]
@@ -56,6 +53,11 @@ const ACCOUNTS_MAX: u64 = 100_000;
                  all written keys are read in a snapshot and verified
   bank           transfers money between two of --accounts in a transaction, with a retry after each
                  conflict; the total is verified during the run and at the end
+  counter        increments one key that all clients share; at the end it must equal the commits
+  queue          deletes the first item of a queue and appends a new one; at the end the length and
+                 the number of moves are verified
+  range          scans 256 keys and writes one of them, in a serializable transaction; at the end
+                 they must show that each commit has seen all earlier ones
   scan           reads --scan-limit pairs from a random key on; order, number and values are
                  verified
   snapshot-scan  does the same with transactional keys, each time in a new snapshot
@@ -70,6 +72,10 @@ Keys have 16 bytes and depend on the seed. A value identifies its key and write,
 values are detected. If the verification fails, the exit status is 1. Errors of single operations
 are counted; they are no failure unless all operations fail.
 
+counter, queue and range have short values, and ignore --keys and --value-size. The summary of
+transactions has the tries per commit, the longest wait of a client for a commit, and the number of
+clients that never committed in the measured time.
+
 --target etcd uses etcd's API, on etcd or on Kiva. It runs raw-put and raw-get, and is the only
 target of update, list and watch. --target echo runs raw-get on `kiva echo`, for comparison.
 
@@ -78,6 +84,7 @@ Examples:
   kiva bench --workload raw-get --clients 256 --wire unary --json
   kiva bench --workload txn-commit --txn-size 4 --spread 2 --commit two-phases
   kiva bench --workload bank --accounts 10 --pessimistic
+  kiva bench --workload counter --clients 256 --atomic
   kiva bench --target etcd --endpoints 127.0.0.1:22379 --workload raw-put --clients 64")]
 pub struct BenchArgs {
     #[command(flatten)]
@@ -128,9 +135,12 @@ pub struct BenchArgs {
     /// Further keys that each transaction only reads, for txn-commit
     #[arg(long, value_name = "N", default_value_t = 0)]
     txn_reads: u16,
-    /// Use serializable transactions, for txn-commit
+    /// Use serializable transactions, for txn-commit, counter and queue
     #[arg(long)]
     serializable: bool,
+    /// Begin each transaction with a timestamp of its own even if it reads nothing, for txn-commit
+    #[arg(long)]
+    begin: bool,
     /// Regions per transaction, for txn-commit; splits regions first if necessary
     #[arg(long, value_name = "N", default_value_t = 1)]
     spread: usize,
@@ -143,10 +153,16 @@ pub struct BenchArgs {
     /// Number of accounts, for bank; fewer accounts mean more contention
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     accounts: u64,
-    /// Use pessimistic locks, for bank: transfers wait for locks instead of restarting after a
-    /// conflict
+    /// Use pessimistic locks, for bank, counter and queue: transactions wait for locks instead of
+    /// restarting after a conflict, and the workers of a queue skip locked items
     #[arg(long)]
     pessimistic: bool,
+    /// Use an atomic add instead of a read and a write, for counter
+    #[arg(long, conflicts_with_all = ["pessimistic", "serializable"])]
+    atomic: bool,
+    /// Versions of each key that are loaded, for snapshot-scan
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    versions: u16,
     /// Pairs per scan
     #[arg(long, value_name = "N", default_value_t = 100)]
     scan_limit: usize,
@@ -180,6 +196,12 @@ pub(crate) enum WorkloadName {
     TxnCommit,
     /// Transfer money between accounts
     Bank,
+    /// Increment a shared counter
+    Counter,
+    /// Move the first item of a shared queue to its tail
+    Queue,
+    /// Scan a shared range and write a key in it
+    Range,
     /// Scan raw pairs
     Scan,
     /// Scan pairs in a snapshot
@@ -215,13 +237,15 @@ enum CommitArg {
     TwoPhases,
 }
 
-/// Concurrency control of a transfer.
+/// Concurrency control of a transaction that changes shared keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Locking {
     /// Conflicts are detected by the commit.
     Optimistic,
-    /// Accounts are locked before they are read.
+    /// Keys are locked before they are read.
     Pessimistic,
+    /// The store computes the new value, so there is no read.
+    Atomic,
 }
 
 /// Validated parameters of a run, shared by all threads.
@@ -246,11 +270,14 @@ pub(crate) struct BenchPlan {
     txn_size: usize,
     txn_reads: usize,
     isolation: IsolationLevel,
+    /// True if `txn-commit` writes without beginning a transaction first.
+    is_write_only: bool,
     spread: usize,
     regions: u64,
     commit: CommitArg,
     locking: Locking,
     scan_limit: usize,
+    versions: u64,
     seed: u64,
 }
 
@@ -270,205 +297,6 @@ pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
         (None, Some(error)) if measured.total.operations == 0 => Err(error),
         _ => Ok(ExitStatus::Done),
     })
-}
-
-impl BenchPlan {
-    fn new(args: BenchArgs) -> Result<Self, CliError> {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let connections = args.connections.unwrap_or(4.min(args.clients));
-        let threads = args.threads.unwrap_or(cores.min(connections));
-        let plan = Self {
-            target: args.target,
-            endpoints: args.endpoints,
-            connection: args.connection,
-            workload: args.workload,
-            clients: args.clients,
-            interval: args.rate.map(|rate| Duration::from_secs(args.clients as u64) / rate.get()),
-            wire: match args.wire {
-                Some(WireArg::Unary) => Wire::Unary,
-                Some(WireArg::Batch) => Wire::Batch,
-                None if args.target == TargetName::Kiva => Wire::default(),
-                None => Wire::Unary,
-            },
-            connections,
-            threads,
-            warmup: Duration::from_secs(args.warmup),
-            seconds: args.seconds,
-            keys: match args.workload {
-                WorkloadName::Bank => args.accounts,
-                _ => args.keys,
-            },
-            value_size: args.value_size,
-            batch_size: args.batch_size,
-            txn_size: args.txn_size,
-            txn_reads: args.txn_reads.into(),
-            isolation: if args.serializable {
-                IsolationLevel::Serializable
-            } else {
-                IsolationLevel::Snapshot
-            },
-            spread: args.spread,
-            regions: u64::from(args.regions).max(args.spread as u64),
-            commit: args.commit,
-            locking: if args.pessimistic { Locking::Pessimistic } else { Locking::Optimistic },
-            scan_limit: args.scan_limit,
-            seed: args.seed,
-        };
-        plan.check()?;
-        Ok(plan)
-    }
-
-    /// Validates the parameters before anything starts.
-    fn check(&self) -> Result<(), CliError> {
-        let served = match self.target {
-            TargetName::Kiva => !self.workload.needs_etcd(),
-            TargetName::Etcd => {
-                matches!(self.workload, WorkloadName::RawPut | WorkloadName::RawGet)
-                    || self.workload.needs_etcd()
-            }
-            TargetName::Echo => self.workload == WorkloadName::RawGet,
-        };
-        let is_kiva = self.target == TargetName::Kiva;
-        // Number of keys of one client in one region, and number that a transaction needs there.
-        let own = self.keys / self.spread.max(1) as u64 / self.clients.max(1) as u64;
-        let taken = self.txn_size.div_ceil(self.spread.max(1)) as u64;
-        let checks = [
-            (served, "the target does not support this workload; see --help"),
-            (
-                is_kiva == self.endpoints.is_empty(),
-                "--target etcd and --target echo need --endpoints, and --target kiva refuses it",
-            ),
-            (is_kiva || self.wire == Wire::Unary, "--wire batch is supported by Kiva only"),
-            (
-                (1..=CLIENTS_MAX).contains(&self.clients),
-                "--clients must be at least 1 and at most 16384",
-            ),
-            (
-                self.threads >= 1 && self.threads <= self.connections,
-                "--threads must be at least 1 and at most --connections",
-            ),
-            (self.connections <= self.clients, "--connections must be at most --clients"),
-            (self.seconds >= 1, "--seconds must be at least 1"),
-            (
-                (1..=KEYS_MAX).contains(&self.keys),
-                "--keys must be at least 1 and at most 1000000000",
-            ),
-            (
-                value::SIZE_RANGE.contains(&self.value_size),
-                "--value-size must be at least 16 and at most 1048576",
-            ),
-            (
-                self.scan_limit >= 1 && self.scan_limit <= 10_000,
-                "--scan-limit must be at least 1 and at most 10000",
-            ),
-            (
-                self.batch_size == 1 || is_kiva && self.workload == WorkloadName::RawPut,
-                "--batch-size needs --workload raw-put and --target kiva",
-            ),
-            (
-                (1..=own.clamp(1, 1024)).contains(&(self.batch_size as u64)),
-                "--batch-size must be at least 1, and at most 1024 and --keys divided by --clients",
-            ),
-            (self.txn_size >= 1, "--txn-size must be at least 1"),
-            (
-                self.workload != WorkloadName::Bank || (2..=ACCOUNTS_MAX).contains(&self.keys),
-                "--accounts must be at least 2 and at most 100000",
-            ),
-            (
-                self.spread == 1 || (self.spread > 1 && self.workload == WorkloadName::TxnCommit),
-                "--spread must be at least 1, and above 1 needs --workload txn-commit",
-            ),
-            (
-                self.spread <= self.txn_size + self.txn_reads,
-                "--spread must be at most --txn-size plus --txn-reads",
-            ),
-            (
-                self.workload == WorkloadName::TxnCommit
-                    || (self.txn_reads == 0 && self.isolation == IsolationLevel::Snapshot),
-                "--txn-reads and --serializable are for --workload txn-commit",
-            ),
-            (
-                self.spread == 1 || self.commit != CommitArg::OnePhase,
-                "--commit one-phase needs all keys in one region, without --spread",
-            ),
-            (
-                self.regions == 1 || (self.target == TargetName::Kiva && self.regions <= self.keys),
-                "several regions need --target kiva, and at least as many --keys",
-            ),
-            (
-                !self.workload.has_private_keys() || own >= taken,
-                "each client has its own keys: set --keys to at least --clients times --txn-size",
-            ),
-        ];
-        match checks.into_iter().find(|(holds, _)| !holds) {
-            Some((_, message)) => Err(CliError::usage(message)),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the keys of one of the `spread` regions used by a transaction.
-    fn share(&self, position: usize) -> Range<u64> {
-        let start = |position: usize| self.keys * position as u64 / self.spread as u64;
-        start(position)..start(position + 1)
-    }
-
-    /// Returns the clients of a thread.
-    fn clients_of(&self, thread: usize) -> impl Iterator<Item = usize> + use<> {
-        (thread..self.clients).step_by(self.threads)
-    }
-
-    /// Returns the number of connections per server of a thread. The numbers differ by at most one.
-    fn connections_of(&self, thread: usize) -> usize {
-        let each = self.connections / self.threads;
-        let more = self.connections % self.threads;
-        each + usize::from(thread < more)
-    }
-}
-
-impl WorkloadName {
-    /// True if each client writes keys of its own.
-    fn has_private_keys(self) -> bool {
-        matches!(self, Self::RawPut | Self::TxnCommit | Self::Update)
-    }
-
-    /// True if only etcd's API has its operations.
-    fn needs_etcd(self) -> bool {
-        matches!(self, Self::Update | Self::List | Self::Watch)
-    }
-
-    /// True if the keys must exist before the run.
-    fn needs_keys(self) -> bool {
-        match self {
-            Self::RawGet | Self::Bank | Self::Scan | Self::SnapshotScan | Self::List => true,
-            Self::RawPut | Self::TxnCommit | Self::Tso | Self::Update | Self::Watch => false,
-        }
-    }
-
-    /// Returns the family of its keys.
-    fn family(self) -> KeyFamily {
-        match self {
-            Self::RawPut | Self::RawGet | Self::Scan | Self::Tso => KeyFamily::Raw,
-            Self::Update | Self::List | Self::Watch => KeyFamily::Raw,
-            Self::TxnCommit | Self::SnapshotScan => KeyFamily::Txn,
-            Self::Bank => KeyFamily::Account,
-        }
-    }
-
-    /// Returns the flag value.
-    fn name(self) -> &'static str {
-        match self {
-            Self::RawPut => "raw-put",
-            Self::RawGet => "raw-get",
-            Self::TxnCommit => "txn-commit",
-            Self::Bank => "bank",
-            Self::Scan => "scan",
-            Self::SnapshotScan => "snapshot-scan",
-            Self::Tso => "tso",
-            Self::Update => "update",
-            Self::List => "list",
-            Self::Watch => "watch",
-        }
-    }
 }
 
 impl CommitArg {

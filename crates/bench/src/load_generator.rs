@@ -1,6 +1,6 @@
 //! Load generator: runs the clients in a closed loop, and collects their measurements every second.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,9 @@ use kiva_console::signals::Signals;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
+use super::contention::CommitCounts;
 use super::expectation::Expectation;
+use super::progress::{ClientProgress, MeasuredTime};
 use super::target::{self, BenchTarget};
 use super::workload::{ClientReport, ClientWorkload, OperationStats, Shared};
 use super::{BenchPlan, report, runtime};
@@ -30,7 +32,7 @@ pub(crate) struct Interval {
     pub(crate) operations: u64,
     /// Number of failed operations.
     pub(crate) errors: u64,
-    /// Pairs and conflicts of the successful operations.
+    /// Pairs and conflicts.
     pub(super) done: OperationStats,
     /// Duration of the interval.
     pub(crate) elapsed: Duration,
@@ -46,6 +48,12 @@ pub(crate) struct Measurement {
     pub(crate) processor_time: Duration,
     /// First error of an operation.
     pub(crate) first_error: Option<CliError>,
+    /// Longest time for which a client has tried without success.
+    pub(crate) longest_wait: Duration,
+    /// Number of clients without a successful operation in the measured time.
+    pub(crate) starved_clients: u64,
+    /// Commits of a contended workload.
+    pub(super) commits: CommitCounts,
     /// Expected values of the written keys.
     pub(super) writes: Vec<(u64, Expectation)>,
     /// Received timestamps.
@@ -84,6 +92,12 @@ impl Interval {
     /// Returns the number of operations per second.
     pub(crate) fn rate(&self) -> f64 {
         self.per_second(self.operations)
+    }
+
+    /// Returns the number of attempts, also of failed operations, for each successful one.
+    pub(crate) fn tries_per_operation(&self) -> Option<f64> {
+        let tries = self.operations + self.errors + self.done.conflicts;
+        (self.operations > 0).then(|| tries as f64 / self.operations as f64)
     }
 
     /// Converts a count to a rate.
@@ -127,6 +141,7 @@ struct BenchControl {
     recorders: Vec<Arc<Recorder>>,
     shared: Arc<Shared>,
     stop: Arc<AtomicBool>,
+    time: Arc<MeasuredTime>,
     go: watch::Sender<bool>,
 }
 
@@ -137,11 +152,12 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
     let control = BenchControl {
         recorders: (0..plan.threads).map(|_| recorder()).collect(),
         shared: Arc::new(Shared {
-            newest: AtomicU64::new(0),
             // Milliseconds, leaving 2^20 sequence numbers for each of them.
             first_sequence: runtime::wall_ms() << 20,
+            ..Shared::default()
         }),
         stop: Arc::new(AtomicBool::new(false)),
+        time: Arc::default(),
         go: watch::channel(false).0,
     };
     let (sender, mut results) = mpsc::unbounded_channel();
@@ -152,6 +168,7 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
         let recorder = Arc::clone(&control.recorders[thread]);
         let shared = Arc::clone(&control.shared);
         let stop = Arc::clone(&control.stop);
+        let time = Arc::clone(&control.time);
         async move {
             let connected = target::connect(&plan, thread).await;
             let (targets, result) = match connected {
@@ -170,8 +187,11 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
                 recorder: Arc::clone(&recorder),
                 shared: Arc::clone(&shared),
                 stop: Arc::clone(&stop),
+                time: Arc::clone(&time),
             });
-            runtime::run_tasks(clients.map(LoadClient::run)).await
+            let reports = runtime::run_tasks(clients.map(LoadClient::run)).await;
+            target::close(&targets).await;
+            reports
         }
     };
     let controller = async {
@@ -182,7 +202,9 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
     };
     let (findings, measured) = runtime::on_threads(plan.threads, clients, controller)?;
     let mut measured = measured?;
-    for (findings, error) in findings.into_iter().flatten() {
+    for (findings, progress, error) in findings.into_iter().flatten() {
+        measured.longest_wait = measured.longest_wait.max(progress.longest_wait);
+        measured.starved_clients += u64::from(!progress.has_succeeded);
         measured.absorb(findings, error);
     }
     Ok(measured)
@@ -196,11 +218,13 @@ struct LoadClient {
     recorder: Arc<Recorder>,
     shared: Arc<Shared>,
     stop: Arc<AtomicBool>,
+    time: Arc<MeasuredTime>,
 }
 
 impl LoadClient {
-    async fn run(self) -> (ClientReport, Option<CliError>) {
+    async fn run(self) -> (ClientReport, ClientProgress, Option<CliError>) {
         let mut workload = ClientWorkload::new(&self.plan, self.client, &self.shared);
+        let mut progress = ClientProgress::default();
         let mut first_error = None;
         // With a rate, the clients are spread over its interval.
         let mut pace = self.plan.interval.map(|interval| {
@@ -213,9 +237,12 @@ impl LoadClient {
                 pace.tick().await;
             }
             let started = runtime::now();
+            progress.on_start(started);
             let outcome = match workload.run_operation(&self.target, &self.shared).await {
                 Ok(done) => {
-                    self.recorder.success(done, started.elapsed());
+                    let now = runtime::now();
+                    self.recorder.success(done, now.duration_since(started));
+                    progress.on_success(now, &self.time);
                     workload.audit_if_due(&self.target).await
                 }
                 Err(failure) => Err(failure),
@@ -226,7 +253,8 @@ impl LoadClient {
                 tokio::time::sleep(ERROR_PAUSE).await;
             }
         }
-        (workload.finish(), first_error)
+        progress.end_wait(runtime::now(), &self.time);
+        (workload.finish(), progress, first_error)
     }
 }
 
@@ -253,11 +281,11 @@ async fn measure(
         () = tokio::time::sleep(plan.warmup) => {}
         () = signals.received() => measured.is_interrupted = true,
     }
-    for recorder in &control.recorders {
-        recorder.take();
-    }
-    let processor_time = runtime::processor_time();
     let mut taken = runtime::now();
+    // The warm-up does not count.
+    take(control, &mut taken);
+    control.time.start.get_or_init(|| taken);
+    let processor_time = runtime::processor_time();
     let mut ticks = tokio::time::interval_at(taken.into(), Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
@@ -269,20 +297,22 @@ async fn measure(
             _ = ticks.tick() => {}
             () = signals.received() => measured.is_interrupted = true,
         }
-        let interval = take(&control.recorders, &mut taken);
+        let interval = take(control, &mut taken);
         report::second(second, &interval, out)?;
         measured.total.add(&interval);
     }
+    control.time.end.get_or_init(|| taken);
     measured.processor_time = runtime::processor_time().saturating_sub(processor_time);
     Ok(measured)
 }
 
 /// Returns the measurements of all threads since `taken`.
-fn take(recorders: &[Arc<Recorder>], taken: &mut Instant) -> Interval {
+fn take(control: &BenchControl, taken: &mut Instant) -> Interval {
     let mut all = Interval::new();
-    for recorder in recorders {
+    for recorder in &control.recorders {
         all.add(&recorder.take());
     }
+    all.done.conflicts += control.shared.restarts.swap(0, Ordering::Relaxed);
     let now = runtime::now();
     all.elapsed = now.duration_since(*taken);
     *taken = now;
@@ -296,6 +326,9 @@ impl Measurement {
             total: Interval::new(),
             processor_time: Duration::ZERO,
             first_error: None,
+            longest_wait: Duration::ZERO,
+            starved_clients: 0,
+            commits: CommitCounts::default(),
             writes: Vec::new(),
             timestamps: Vec::new(),
             compared: 0,
@@ -308,6 +341,7 @@ impl Measurement {
     /// Adds the report of a client.
     pub(super) fn absorb(&mut self, findings: ClientReport, error: Option<CliError>) {
         self.writes.extend(findings.writes.into_keys());
+        self.commits.add(findings.commits);
         self.timestamps.extend(findings.timestamps);
         self.compared += findings.compared;
         self.wrong += findings.wrong;

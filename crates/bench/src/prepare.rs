@@ -12,7 +12,7 @@ use kiva_console::progress;
 
 use super::target::{self, BenchTarget};
 use super::value::{self, KeyFamily};
-use super::{BenchPlan, TargetName, bank, runtime};
+use super::{BenchPlan, TargetName, bank, contention, runtime};
 
 /// Number of keys in a chunk, which one task loads at a time.
 const CHUNK_KEYS: u64 = 256;
@@ -28,6 +28,10 @@ pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
     if !plan.workload.needs_keys() || plan.target == TargetName::Echo {
         return Ok(());
     }
+    if plan.workload.is_contended() {
+        let (reset, ()) = runtime::on_threads(1, |_| reset_shared_keys(plan), async {})?;
+        return reset.into_iter().collect();
+    }
     let plan = Arc::new(plan.clone());
     let next = Arc::new(AtomicU64::new(0));
     let bar = progress::over_count(plan.keys, "loading keys");
@@ -42,7 +46,9 @@ pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
                 let next = Arc::clone(&next);
                 load_chunks(plan, target.clone(), next, bar.clone())
             });
-            runtime::run_tasks(tasks).await.into_iter().collect()
+            let loaded = runtime::run_tasks(tasks).await;
+            target::close(&targets).await;
+            loaded.into_iter().collect()
         }
     };
     let (loaded, ()) = runtime::on_threads(plan.threads, load, async {})?;
@@ -67,6 +73,13 @@ async fn split_regions(plan: &BenchPlan) -> Result<(), CliError> {
     }
 }
 
+async fn reset_shared_keys(plan: &BenchPlan) -> Result<(), CliError> {
+    let client = plan.connection.connect(plan.connection.options()).await?;
+    let reset = contention::reset(plan, &client).await;
+    client.close().await;
+    reset
+}
+
 async fn load_chunks(
     plan: Arc<BenchPlan>,
     target: BenchTarget,
@@ -84,28 +97,35 @@ async fn load_chunks(
     }
 }
 
-/// Writes values that are missing or have another size. A wrong value of the right size is kept, so
-/// that the workload detects it. Accounts are always reset, because an earlier run may have used
-/// another number of them.
+/// Writes values that are missing or have another size, and missing versions. A wrong value of the
+/// right size is kept, so that the workload detects it. Accounts are always reset, because an
+/// earlier run may have used another number of them.
 pub(super) async fn load(
     plan: &BenchPlan,
     target: &BenchTarget,
     chunk: std::ops::Range<u64>,
 ) -> Result<(), CliError> {
     let family = plan.workload.family();
-    let sequence = match family {
-        KeyFamily::Raw | KeyFamily::Txn => 0,
-        KeyFamily::Account => bank::OPENING_BALANCE,
-    };
+    let first_sequence = if family == KeyFamily::Account { bank::OPENING_BALANCE } else { 0 };
     let keys: Vec<_> = chunk.clone().map(|index| value::key(family, plan.seed, index)).collect();
     let found = target.get_many(family, &keys).await?;
-    let stays = |found: &Option<Bytes>| {
-        family != KeyFamily::Account
-            && found.as_ref().is_some_and(|value| value.len() == plan.value_size)
+    // The sequence number of a loaded value counts the versions before it.
+    let count_versions = |(index, found): (u64, Option<Bytes>)| match found {
+        Some(found) if family != KeyFamily::Account && found.len() == plan.value_size => {
+            value::sequence_of(plan.seed, index, &found).map_or(u64::MAX, |it| it.saturating_add(1))
+        }
+        _ => 0,
     };
-    let missing = chunk.zip(keys).zip(found).filter(|(_, found)| !stays(found));
-    let pairs: Vec<_> = missing
-        .map(|((index, key), _)| (key, value::value(plan.seed, index, sequence, plan.value_size)))
-        .collect();
-    if pairs.is_empty() { Ok(()) } else { target.put_many(family, pairs).await }
+    let present: Vec<_> = chunk.clone().zip(found).map(count_versions).collect();
+    for version in 0..plan.versions {
+        let missing =
+            chunk.clone().zip(&keys).zip(&present).filter(|(_, count)| **count <= version);
+        let value =
+            |index| value::value(plan.seed, index, first_sequence + version, plan.value_size);
+        let pairs: Vec<_> = missing.map(|((index, key), _)| (key.clone(), value(index))).collect();
+        if !pairs.is_empty() {
+            target.put_many(family, pairs).await?;
+        }
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use kiva_client::IsolationLevel;
 use kiva_console::exit::CliError;
 use kiva_console::output::{Output, counted, thousands};
 use serde_json::{Value, json};
@@ -24,10 +25,10 @@ pub(super) fn head(plan: &BenchPlan, out: &mut Output) -> Result<(), CliError> {
     let clients = counted(plan.clients as u64, "client");
     let connections = counted(plan.connections as u64, "connection");
     let threads = counted(plan.threads as u64, "thread");
+    let values = value_size(plan).map_or("short".to_owned(), |size| format!("{size} byte"));
     out.line(&format!(
-        "{workload} on {target}: {clients}, {connections}, {threads}, {}, {} byte values, seed {}",
+        "{workload} on {target}: {clients}, {connections}, {threads}, {}, {values} values, seed {}",
         counted(plan.keys, "key"),
-        plan.value_size,
         plan.seed
     ))?;
     out.line(&line(["second", "per second", "p50", "p99", "p99.9", "errors"].map(str::to_owned)))?;
@@ -72,11 +73,14 @@ pub(super) fn summary(
             "connections": plan.connections,
             "threads": plan.threads,
             "keys": plan.keys,
-            "value_size": plan.value_size,
+            "value_size": value_size(plan),
             "txn_size": plan.txn_size,
             "spread": plan.spread,
             "commit": plan.commit.name(),
             "is_pessimistic": plan.locking == Locking::Pessimistic,
+            "is_atomic": plan.locking == Locking::Atomic,
+            "is_serializable": plan.isolation == IsolationLevel::Serializable,
+            "versions": plan.versions,
             "seed": plan.seed,
             "seconds": total.elapsed.as_secs_f64(),
             "is_interrupted": measured.is_interrupted,
@@ -84,6 +88,12 @@ pub(super) fn summary(
             "client_cpu_us_per_operation": per_operation,
             "client_cpu_cores": cores(measured),
         });
+        if plan.workload.commits() {
+            let summary = &mut object["summary"];
+            summary["tries_per_commit"] = total.tries_per_operation().into();
+            summary["longest_wait_us"] = (measured.longest_wait.as_secs_f64() * 1e6).into();
+            summary["clients_never_committed"] = measured.starved_clients.into();
+        }
         object["verification"] = json!({
             "checked": verified.checked,
             "mismatches": verified.mismatches,
@@ -107,6 +117,15 @@ pub(super) fn summary(
         let conflicts = counted(total.done.conflicts, "conflict");
         out.line(&format!("{conflicts} with a restart"))?;
     }
+    if plan.workload.commits() {
+        let tries = total.tries_per_operation();
+        out.line(&format!(
+            "{}; longest wait: {}; {} never committed",
+            tries.map_or("no commit".to_owned(), |tries| format!("{tries:.2} tries per commit")),
+            show(measured.longest_wait),
+            counted(measured.starved_clients, "client"),
+        ))?;
+    }
     if let Some(error) = error {
         out.line(&format!("first error: {error}"))?;
     }
@@ -119,6 +138,11 @@ pub(super) fn summary(
         }
     ))?;
     Ok(())
+}
+
+/// Returns the size of the values; `None` if they are counts.
+fn value_size(plan: &BenchPlan) -> Option<usize> {
+    (!plan.workload.is_contended()).then_some(plan.value_size)
 }
 
 /// Returns the average number of CPU cores used by this process.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, Timestamp};
-use kiva_client::{Client, CommitError, IsolationLevel, KvPair, Options, Raw, Transaction};
+use kiva_client::{Client, CommitError, KvPair, Options, Raw, Transaction};
 use kiva_console::exit::CliError;
 
 use super::grpc::{echo, etcd};
@@ -64,6 +64,15 @@ pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<Bench
     }
 }
 
+/// Waits for the cleanup of locks in the background, which would end with its thread's runtime.
+pub(crate) async fn close(targets: &[BenchTarget]) {
+    for target in targets {
+        if let BenchTarget::Kiva { client, .. } = target {
+            client.close().await;
+        }
+    }
+}
+
 /// Unreachable, because the plan was validated.
 const NOT_SERVED: &str = "the target does not support this workload";
 
@@ -72,6 +81,14 @@ impl BenchTarget {
     pub(crate) fn etcd(&self) -> Result<&etcd::Etcd, CliError> {
         match self {
             Self::Etcd(etcd) => Ok(etcd),
+            _ => Err(CliError::usage(NOT_SERVED)),
+        }
+    }
+
+    /// Returns the client of a Kiva cluster.
+    pub(crate) fn client(&self) -> Result<&Client, CliError> {
+        match self {
+            Self::Kiva { client, .. } => Ok(client),
             _ => Err(CliError::usage(NOT_SERVED)),
         }
     }
@@ -104,13 +121,22 @@ impl BenchTarget {
     /// Reads some keys and writes others in a transaction.
     pub(crate) async fn commit(
         &self,
-        isolation: IsolationLevel,
+        plan: &BenchPlan,
         reads: Vec<Key>,
         pairs: Vec<(Bytes, Bytes)>,
     ) -> Result<(), CliError> {
         match self {
+            Self::Kiva { client, .. } if plan.is_write_only => {
+                let put_all = |transaction: &mut Transaction| {
+                    for (key, value) in &pairs {
+                        transaction.put(key.clone(), value.clone());
+                    }
+                };
+                client.write(put_all).await?;
+                Ok(())
+            }
             Self::Kiva { client, .. } => {
-                let mut transaction = client.begin_with(isolation).await?;
+                let mut transaction = client.begin_with(plan.isolation).await?;
                 if !reads.is_empty() {
                     transaction.batch_get(reads).await?;
                 }
@@ -172,9 +198,7 @@ impl BenchTarget {
         match self {
             Self::Kiva { client, raw } => match family {
                 KeyFamily::Raw => Ok(raw.scan(range, limit).await?),
-                KeyFamily::Txn | KeyFamily::Account => {
-                    Ok(client.snapshot(client.timestamp().await?).scan(range, limit).await?)
-                }
+                _ => Ok(client.snapshot(client.timestamp().await?).scan(range, limit).await?),
             },
             #[cfg(test)]
             Self::Memory(memory) => Ok(memory.scan(&range, limit)),
@@ -202,7 +226,7 @@ impl BenchTarget {
             let wanted = keys.iter().cloned().map(Key).collect();
             let found = match family {
                 KeyFamily::Raw => raw.batch_get(wanted).await?,
-                KeyFamily::Txn | KeyFamily::Account => {
+                _ => {
                     let snapshot = client.snapshot(client.timestamp().await?);
                     snapshot.batch_get(wanted).await?
                 }
@@ -222,7 +246,9 @@ impl BenchTarget {
         family: KeyFamily,
         pairs: Vec<(Bytes, Bytes)>,
     ) -> Result<(), CliError> {
-        if let (Self::Kiva { client, .. }, KeyFamily::Txn | KeyFamily::Account) = (self, family) {
+        if let Self::Kiva { client, .. } = self
+            && family != KeyFamily::Raw
+        {
             let mut transaction = client.begin().await?;
             for (key, value) in pairs {
                 transaction.put(key, value);
@@ -263,7 +289,7 @@ async fn read(
 ) -> Result<Option<Vec<Option<Bytes>>>, CliError> {
     let wanted = keys.iter().cloned().map(Key).collect();
     let found = match locking {
-        Locking::Optimistic => Some(transaction.batch_get(wanted).await?),
+        Locking::Optimistic | Locking::Atomic => Some(transaction.batch_get(wanted).await?),
         Locking::Pessimistic => unless_conflict(transaction.batch_get_for_update(wanted).await)?,
     };
     Ok(found.map(|found| in_order(keys, found)))
@@ -273,9 +299,7 @@ async fn read(
 fn unless_conflict<T>(outcome: Result<T, CommitError>) -> Result<Option<T>, CliError> {
     match outcome {
         Ok(done) => Ok(Some(done)),
-        Err(CommitError::Conflict(_) | CommitError::RolledBack(_) | CommitError::Deadlock(_)) => {
-            Ok(None)
-        }
+        Err(error) if error.is_conflict() => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -43,6 +43,12 @@ pub(crate) enum KeyFamily {
     Txn,
     /// Bank accounts: transactional keys whose sequence number is the balance.
     Account,
+    /// Shared counter.
+    Counter,
+    /// Items of the queue.
+    Item,
+    /// Keys of the shared range.
+    Slot,
 }
 
 /// Returns a key of 16 bytes with family, seed and position. Keys sort by position.
@@ -89,6 +95,9 @@ fn prefix(family: KeyFamily, seed: u64) -> [u8; 7] {
         KeyFamily::Raw => b'r',
         KeyFamily::Txn => b't',
         KeyFamily::Account => b'b',
+        KeyFamily::Counter => b'c',
+        KeyFamily::Item => b'q',
+        KeyFamily::Slot => b's',
     };
     let digit = |place: u32| b"0123456789abcdef"[(mix(seed) >> (4 * place) & 0xF) as usize];
     [family, digit(4), digit(3), digit(2), digit(1), digit(0), b'/']

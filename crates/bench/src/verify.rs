@@ -13,7 +13,7 @@ use super::load_generator::Measurement;
 use super::target::{self, BenchTarget};
 use super::value::{self, KeyFamily};
 use super::workload::ClientReport;
-use super::{BenchPlan, WorkloadName, bank, runtime};
+use super::{BenchPlan, WorkloadName, bank, contention, runtime};
 
 /// Maximum number of keys in one read.
 const CHUNK_KEYS: usize = 256;
@@ -58,7 +58,9 @@ pub(crate) fn run(plan: &BenchPlan, measured: &Measurement) -> Result<Verificati
         WorkloadName::RawPut | WorkloadName::TxnCommit | WorkloadName::Update => {
             verified.add(read_back(plan, plan.workload.family(), &measured.writes)?);
         }
-        WorkloadName::Bank => verified.add(verify_total(plan)?),
+        WorkloadName::Bank | WorkloadName::Counter | WorkloadName::Queue | WorkloadName::Range => {
+            verified.add(verify_total(plan, measured)?);
+        }
         WorkloadName::Tso => verified.add(verify_timestamps(&measured.timestamps)),
         // Answers were verified during the run.
         WorkloadName::RawGet | WorkloadName::Scan | WorkloadName::SnapshotScan => {}
@@ -67,9 +69,9 @@ pub(crate) fn run(plan: &BenchPlan, measured: &Measurement) -> Result<Verificati
     Ok(verified)
 }
 
-/// Verifies the total balance of all accounts.
-fn verify_total(plan: &BenchPlan) -> Result<Verification, CliError> {
-    let (audited, ()) = runtime::on_threads(1, |thread| audit(plan, thread), async {})?;
+/// Verifies the total of the keys that all clients share.
+fn verify_total(plan: &BenchPlan, measured: &Measurement) -> Result<Verification, CliError> {
+    let (audited, ()) = runtime::on_threads(1, |_| audit(plan, measured), async {})?;
     let mut all = Verification::default();
     for audited in audited {
         all.add(audited.map_err(|failure| failure.with_context("verification did not finish"))?);
@@ -77,10 +79,14 @@ fn verify_total(plan: &BenchPlan) -> Result<Verification, CliError> {
     Ok(all)
 }
 
-async fn audit(plan: &BenchPlan, thread: usize) -> Result<Verification, CliError> {
+async fn audit(plan: &BenchPlan, measured: &Measurement) -> Result<Verification, CliError> {
     let mut findings = ClientReport::default();
-    for target in target::connect(plan, thread).await? {
-        bank::audit(plan, &target, &mut findings).await?;
+    for target in target::connect(plan, 0).await? {
+        if plan.workload.is_contended() {
+            contention::audit(plan, target.client()?, measured.commits, &mut findings).await?;
+        } else {
+            bank::audit(plan, &target, &mut findings).await?;
+        }
     }
     Ok(findings.into())
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kiva_base::Key;
 use kiva_console::exit::{CliError, ExitStatus};
 
+use super::contention::{CommitCounts, Rival};
 use super::expectation::Expectations;
 use super::target::BenchTarget;
 use super::value::{self, KeyFamily, Random};
@@ -33,6 +34,7 @@ pub(super) struct ClientWorkload<'a> {
     operations: u64,
     findings: ClientReport,
     etcd: etcd::EtcdClientState,
+    rival: Rival<'a>,
 }
 
 /// Details of a successful operation.
@@ -56,6 +58,8 @@ impl OperationStats {
 pub(super) struct ClientReport {
     /// Expected values of its keys.
     pub(super) writes: Expectations,
+    /// Its commits in a contended workload.
+    pub(super) commits: CommitCounts,
     /// Received timestamps.
     pub(super) timestamps: Vec<u64>,
     /// Number of verified answers.
@@ -67,12 +71,15 @@ pub(super) struct ClientReport {
 }
 
 /// State shared by all clients.
+#[derive(Default)]
 pub(super) struct Shared {
     /// Largest timestamp received by any client.
     pub(super) newest: AtomicU64,
     /// First sequence number of the run. It is above those of earlier runs, so that their values
     /// are never mistaken for new ones.
     pub(super) first_sequence: u64,
+    /// Restarts in a contended workload that no interval has counted yet.
+    pub(super) restarts: AtomicU64,
 }
 
 impl<'a> ClientWorkload<'a> {
@@ -86,6 +93,7 @@ impl<'a> ClientWorkload<'a> {
             operations: 0,
             findings: ClientReport::default(),
             etcd: etcd::EtcdClientState::default(),
+            rival: Rival::new(plan, client as u64),
         }
     }
 
@@ -109,6 +117,9 @@ impl<'a> ClientWorkload<'a> {
             WorkloadName::RawGet => self.get(target).await?,
             WorkloadName::TxnCommit => self.write_many(target, self.plan.txn_size).await?,
             WorkloadName::Bank => done.conflicts = self.transfer(target).await?,
+            WorkloadName::Counter | WorkloadName::Queue | WorkloadName::Range => {
+                self.rival.commit(target.client()?, &shared.restarts, &mut self.findings).await?;
+            }
             WorkloadName::Scan | WorkloadName::SnapshotScan => {
                 done.pairs = self.scan(target).await?;
             }
@@ -161,11 +172,11 @@ impl<'a> ClientWorkload<'a> {
         let pairs = indexes.iter().map(pair).collect();
         let outcome = match family {
             KeyFamily::Raw => target.put_many(family, pairs).await,
-            KeyFamily::Txn | KeyFamily::Account => {
-                let BenchPlan { txn_reads, spread, isolation, .. } = *self.plan;
+            _ => {
+                let BenchPlan { txn_reads, spread, .. } = *self.plan;
                 let read = |at| Key(value::key(family, seed, self.own_index(at % spread)));
                 let reads = (count..count + txn_reads).map(read).collect();
-                target.commit(isolation, reads, pairs).await
+                target.commit(self.plan, reads, pairs).await
             }
         };
         if outcome.is_err() && family == KeyFamily::Raw {

@@ -3,9 +3,11 @@
 //! Each round times every row on every system, in rotating order, so that other load on the machine
 //! hits all of them. A ratio is taken within a round, and a table has medians.
 
+mod contention;
 mod etcd;
 mod heartbeats;
 mod kv;
+mod postgres;
 
 use std::path::{Path, PathBuf};
 
@@ -19,6 +21,10 @@ use super::table::Table;
 enum Comparison {
     /// Stores: each workload beside the one that bounds it, or beside --baseline
     Kv,
+    /// Transactions beside PostgreSQL with synchronous standbys
+    Postgres,
+    /// Transactions that compete for the same keys: 256 clients beside one
+    Contention,
     /// `kiva etcd` beside --etcd
     Etcd,
     /// The same with puts at fixed rates, for their latency
@@ -43,6 +49,9 @@ pub(crate) struct Plan {
     /// Binary of etcd's `benchmark`, for rows with that client
     #[arg(long)]
     benchmark: Option<PathBuf>,
+    /// Folder with PostgreSQL's programs, 15 or later [default: Debian's newest]
+    #[arg(long, value_name = "DIR")]
+    postgres: Option<PathBuf>,
     /// Only the rows whose names contain one of these words
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
@@ -77,6 +86,10 @@ impl Plan {
     }
 }
 
+fn count_clients(count: usize) -> String {
+    format!("{count} client{}", if count == 1 { "" } else { "s" })
+}
+
 fn parse_replicas(value: &str) -> Result<usize> {
     value.parse().ok().filter(|count| [1, 3, 5].contains(count)).context("expected 1, 3 or 5")
 }
@@ -85,8 +98,12 @@ fn parse_replicas(value: &str) -> Result<usize> {
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let takes_etcd = matches!(plan.table, Comparison::Etcd | Comparison::EtcdLatency);
     ensure!(takes_etcd || plan.etcd.is_empty(), "--etcd needs --table etcd or etcd-latency");
+    let takes_postgres = matches!(plan.table, Comparison::Postgres);
+    ensure!(takes_postgres || plan.postgres.is_none(), "--postgres needs --table postgres");
     plan.common.run(root, "figures", |harness| match plan.table {
         Comparison::Kv => kv::compare(harness, plan),
+        Comparison::Postgres => postgres::compare(harness, plan),
+        Comparison::Contention => contention::compare(harness, plan),
         Comparison::EtcdLatency => etcd::latency(harness, plan),
         Comparison::Etcd => etcd::compare(harness, plan),
         Comparison::EtcdLarge => etcd::large(harness, plan),

@@ -68,7 +68,7 @@ async fn verdict(flags: &str, memory: Memory) -> Verification {
     if plan.workload.needs_keys() {
         prepare::load(&plan, &target, 0..plan.keys).await.expect("memory answers");
     }
-    let shared = Shared { newest: AtomicU64::new(0), first_sequence: 1_000 };
+    let shared = Shared { first_sequence: 1_000, ..Shared::default() };
     let mut measured = Measurement::new();
     for client in 0..plan.clients {
         let mut worker = ClientWorkload::new(&plan, client, &shared);
@@ -125,7 +125,7 @@ async fn the_keys_of_a_transaction_are_spread_over_all_regions() {
     let plan = plan.expect("the flags make sense");
     let shares: Vec<_> = (0..4).map(|position| plan.share(position)).collect();
     assert_eq!(shares, [0..25, 25..50, 50..75, 75..100]);
-    let shared = Shared { newest: AtomicU64::new(0), first_sequence: 0 };
+    let shared = Shared::default();
     for client in 0..plan.clients {
         let mut worker = ClientWorkload::new(&plan, client, &shared);
         let target = BenchTarget::Memory(Arc::default());
@@ -135,6 +135,17 @@ async fn the_keys_of_a_transaction_are_spread_over_all_regions() {
             shares.iter().map(|share| keys.iter().filter(|key| share.contains(key)).count());
         assert_eq!(counts.collect::<Vec<_>>(), [2, 2, 1, 1], "{keys:?}");
         assert!(keys.iter().all(|key| *key as usize % plan.clients == client), "{keys:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_missing_versions_are_loaded() {
+    let memory = Arc::new(Memory::default());
+    let target = BenchTarget::Memory(Arc::clone(&memory));
+    for (versions, writes) in [(3, 30), (3, 30), (1, 30), (5, 50)] {
+        let plan = plan(&format!("--workload snapshot-scan --keys 10 --versions {versions}"));
+        prepare::load(&plan.unwrap(), &target, 0..10).await.expect("memory answers");
+        assert_eq!(memory.writes.load(Ordering::Relaxed), writes, "{versions} versions");
     }
 }
 
@@ -165,6 +176,15 @@ fn contradictory_flags_are_usage_errors() {
         "--workload txn-commit --txn-size 2 --spread 2 --commit one-phase",
         "--workload bank --accounts 1",
         "--workload bank --accounts 100001",
+        "--workload bank --serializable",
+        "--workload bank --begin",
+        "--workload queue --atomic",
+        "--workload counter --atomic --pessimistic",
+        "--workload counter --txn-reads 1",
+        "--workload range --pessimistic",
+        "--workload scan --versions 2",
+        "--workload snapshot-scan --versions 0",
+        "--target etcd --endpoints 127.0.0.1:1 --workload counter",
         "--target etcd",
         "--endpoints 127.0.0.1:1",
         "--target etcd --endpoints 127.0.0.1:1 --workload scan",

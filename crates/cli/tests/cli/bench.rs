@@ -83,6 +83,68 @@ fn the_bank_workload_counts_conflicts_and_loses_nothing() {
     }
 }
 
+/// Each run also has to replace the keys of the one before.
+#[test]
+fn contended_workloads_lose_no_commit_and_report_the_progress_of_their_clients() {
+    let server = Server::playground(&["--stores", "1"]);
+    for ways in [
+        "counter",
+        "counter --pessimistic",
+        "counter --serializable",
+        "counter --atomic",
+        "queue",
+        "queue --serializable",
+        "queue --pessimistic",
+        "range",
+    ] {
+        let flags = Vec::from_iter(["--workload"].into_iter().chain(ways.split(' ')));
+        let objects = objects(&bench(&server, &flags).done());
+        let report = objects.last().expect("a summary");
+        let summary = &report["summary"];
+        assert!(report["operations"].as_u64() > Some(0), "{ways}: {report}");
+        assert_eq!(report["errors"], 0, "{ways}: {report}");
+        assert_eq!(report["verification"]["mismatches"], 0, "{ways}: {report}");
+        assert!(summary["tries_per_commit"].as_f64() >= Some(1.0), "{ways}: {report}");
+        assert!(summary["longest_wait_us"].as_f64() > Some(0.0), "{ways}: {report}");
+        let starved = summary["clients_never_committed"].as_u64();
+        assert!(starved.is_some_and(|count| count < 4), "{ways}: {report}");
+        match ways {
+            "counter" => assert!(report["conflicts"].as_u64() > Some(0), "{report}"),
+            "counter --atomic" => assert_eq!(report["conflicts"], 0, "{report}"),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_commit_that_no_client_has_made_fails_the_verification() {
+    let server = Server::playground(&["--stores", "1"]);
+    for (workload, prefix) in [("counter", "c"), ("queue", "q"), ("range", "s")] {
+        let args = ["bench", "--schedulers", &server.address, "--json", "--workload", workload];
+        let slow = ["--clients", "1", "--rate", "10", "--warmup", "0", "--seconds", "100000"];
+        let bench = Server::start_until(&[&args[..], &slow].concat(), "{");
+        let key = server.ctl(&["txn", "scan", "--prefix", prefix, "--limit", "1", "--keys-only"]);
+        let key = key.done();
+        // A concurrent transaction may cause a conflict.
+        while server.ctl(&["txn", "put", key.trim_end(), "1000000"]).code != Some(0) {}
+        let StoppedServer { status, stderr, .. } = bench.signal(Signal::INT);
+        assert_eq!(status.code(), Some(1), "{workload}: {stderr}");
+        assert!(stderr.contains("verification failed"), "{workload}: {stderr}");
+    }
+}
+
+#[test]
+fn scans_of_many_versions_and_commits_with_a_begin_verify() {
+    let server = Server::playground(&["--stores", "1"]);
+    for ways in [["snapshot-scan", "--versions=20"], ["txn-commit", "--begin"]] {
+        let objects = objects(&bench(&server, &[&["--workload"], &ways[..]].concat()).done());
+        let summary = objects.last().expect("a summary");
+        assert!(summary["verification"]["checked"].as_u64() > Some(0), "{summary}");
+        assert_eq!(summary["verification"]["mismatches"], 0, "{summary}");
+        assert_eq!(summary["errors"], 0, "{summary}");
+    }
+}
+
 #[test]
 fn a_wrong_value_fails_the_verification() {
     let server = Server::playground(&["--stores", "1"]);

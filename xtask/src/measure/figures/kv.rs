@@ -15,12 +15,16 @@ use crate::measure::table::{cpu, rate, ratio, time};
 
 /// Groups of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
 /// name. Rows are compared with the first of their group.
-const GROUPS: [(&str, &[(&str, &str)]); 8] = [
+const GROUPS: [(&str, &[(&str, &str)]); 9] = [
     (
         "--workload raw-get --clients 64",
         &[("tonic echo, 64 clients", ECHO), ("raw get", "--wire unary"), ("in batches", "")],
     ),
     ("", &[("raw scan", "--workload scan"), ("snapshot scan", "--workload snapshot-scan")]),
+    (
+        "--workload snapshot-scan",
+        &[("scan with one version of each key", ""), ("with 100 versions", "--versions 100")],
+    ),
     ("--wire unary --clients 1", &[("raw put, 1 client", ""), COMMIT]),
     ("--wire unary --clients 64", &[("raw put, 64 clients", ""), COMMIT]),
     (
@@ -73,7 +77,7 @@ pub(super) fn compare(harness: Harness<'_>, plan: &Plan) -> Result<()> {
 }
 
 /// Times a workload on the binary `server`. The client is always that of the harness.
-fn measure(
+pub(super) fn measure(
     harness: Harness<'_>,
     server: &Path,
     plan: &Plan,
@@ -92,7 +96,17 @@ fn measure(
         let echo = Process::start(&mut echo, READY, START_TIMEOUT, None)?;
         return run(format!("--endpoints {}", echo.address), &[&echo]);
     }
-    let cluster = Harness { binary: server, ..harness }.cluster(plan.replicas, config)?;
+    on_cluster(Harness { binary: server, ..harness }, plan, config, run)
+}
+
+/// Starts a new cluster, and calls `run` with the flag for its address and with its processes.
+pub(super) fn on_cluster<T>(
+    harness: Harness<'_>,
+    plan: &Plan,
+    config: &str,
+    run: impl FnOnce(String, &[&Process]) -> Result<T>,
+) -> Result<T> {
+    let cluster = harness.cluster(plan.replicas, config)?;
     let nodes = (0..plan.replicas).map(Store).chain([Member(0)]);
     let processes = Vec::from_iter(nodes.map(|node| cluster.process(node)));
     let figures = run(format!("--schedulers {}", cluster.schedulers()), &processes);
