@@ -3,8 +3,8 @@
 //! The next attempt reserves the keys of the last one on the stores that lead them:
 //!
 //! ```text
-//!  wait until no older rival is left ─▶ start timestamp ─▶ claim ─▶ body, commit ─▶ release
-//!                                                          later writers of the keys wait
+//!  wait until no older rival is left ─▶ claim ─▶ start timestamp ─▶ body, commit ─▶ release
+//!                                       later writers of the keys wait
 //! ```
 //!
 //! So rivals take turns instead of retrying at random, and a long transaction gets past a stream of
@@ -149,11 +149,15 @@ impl Client {
         priority: &Priority,
         turn: Option<Turn>,
     ) -> Result<Transaction, SchedulerError> {
+        let Some(Turn(routes)) = turn else { return self.begin_with(isolation).await };
+        let core = &self.core;
+        // Otherwise a later writer could lock one key before the claim arrives, and be held back at
+        // the next, while this transaction waits for its lock.
+        let early = priority.update(priority.age, priority.hold);
+        call_all(core, &routes, &early, &core.retry_state(CALL_TIMEOUT)).await;
         let txn = self.begin_with(isolation).await?;
-        if let Some(Turn(routes)) = turn {
-            let claim = priority.update(txn.start_ts(), priority.hold);
-            call_all(&self.core, &routes, &claim, &self.core.retry_state(CALL_TIMEOUT)).await;
-        }
+        let claim = priority.update(txn.start_ts(), priority.hold);
+        call_all(core, &routes, &claim, &core.retry_state(CALL_TIMEOUT)).await;
         Ok(txn)
     }
 }

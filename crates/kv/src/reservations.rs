@@ -15,6 +15,11 @@
 //! and so holding them back could deadlock. They may also beat the owner, but there are only so
 //! many of them, and it keeps its claim for the next attempt.
 //!
+//! No later writer may have such a lock. So the client first claims with its age, and only then
+//! takes the start timestamp, which replaces the age. A writer that is held back may still have a
+//! lock on another key, for which one of the earlier writers waits. So after two lost attempts the
+//! claim lets all of them pass, and counts from the third.
+//!
 //! Reservations only decide who waits. They are in the memory of one store, and if they are lost or
 //! at the wrong store, a transaction has one more conflict.
 
@@ -58,10 +63,12 @@ struct Reservation {
 
 #[derive(Clone, Copy)]
 struct Claim {
-    /// Start timestamp of the first attempt under this claim.
+    /// Start timestamp of the last odd attempt under this claim. Later writers wait.
     since: Timestamp,
     /// Start timestamp of the current attempt.
     owner: Timestamp,
+    /// Number of attempts under this claim.
+    attempts: u64,
     /// Time beyond which no attempt extends the claim.
     ends: Moment,
 }
@@ -169,9 +176,18 @@ impl Reservations {
     pub(crate) fn claim(&self, age: Timestamp, start_ts: Timestamp, hold: Duration, now: Moment) {
         self.update(now, |state| {
             let Some(own) = state.by_age.get_mut(&age) else { return };
-            let first = Claim { since: start_ts, owner: start_ts, ends: now + Reserve::HOLD_MAX };
+            let attempts = u64::from(start_ts > age);
+            let ends = now + Reserve::HOLD_MAX;
+            let first = Claim { since: start_ts, owner: start_ts, attempts, ends };
             let claim = own.claim.get_or_insert(first);
-            claim.owner = claim.owner.max(start_ts);
+            if start_ts > claim.owner {
+                claim.owner = start_ts;
+                claim.attempts += 1;
+                if !claim.attempts.is_multiple_of(2) {
+                    claim.since = start_ts;
+                    own.waiters.clear();
+                }
+            }
             own.hold(hold, now);
         });
     }

@@ -6,6 +6,7 @@
 //! | [`mod@linearizable`] | checks that each key is a linearizable register |
 //! | [`snapshot_isolation`] | checks snapshot isolation by timestamps |
 //! | [`dependency_graph`] | checks snapshot isolation of lists by observed dependencies alone |
+//! | [`replay`] | checks atomic operations by a replay in the order of commit timestamps |
 //! | `feed` | checks order, uniqueness and atomicity of a change feed |
 //! | `etcd` | checks responses and watches of etcd's API against a model |
 //!
@@ -19,6 +20,7 @@ pub mod etcd;
 pub mod feed;
 pub mod history;
 pub mod linearizable;
+pub mod replay;
 pub mod snapshot_isolation;
 
 pub use history::{KvOp, ObservedReply, OpHistory, OpOutcome, PendingOp, RecordedOp, Value};

@@ -9,6 +9,8 @@
 //! | [`register`] | read, write and compare-and-swap a few keys | every key is linearizable |
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
+//! | `rivals` | contend for the same keys without pauses | each commits in time, and only once |
+//! | `atomics` | add, take minima and maxima, settle | snapshots equal a replay of the commits |
 //! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |
 //! | `backup` | commit, import and delete ranges; back up, watch | restores and feeds match |
 //! | `tenants` | scan and delete whole keyspaces, beside another workload | each stays in its own |
@@ -20,13 +22,16 @@
 //! # A run
 //!
 //! 1. Every [`Workload::client`] is started. Faults begin.
-//! 2. Faults end, [`Workload::stop`] is called, and every client finishes. If a client's host is
-//!    discarded instead, its last operation has an unknown outcome.
-//! 3. [`Workload::verify`] reads all data back, and retries until it succeeds. The simulation
+//! 2. Faults end. If the workload asks for it, the [`liveness`] phase follows.
+//! 3. [`Workload::stop`] is called, and every client finishes. If a client's host is discarded
+//!    instead, its last operation has an unknown outcome.
+//! 4. [`Workload::verify`] reads all data back, and retries until it succeeds. The simulation
 //!    requires that it finishes in time, which checks liveness.
-//! 4. [`Workload::verdict`] returns the result.
+//! 5. [`Workload::verdict`] returns the result.
 
 pub mod append;
+#[cfg(feature = "cluster")]
+pub mod atomics;
 #[cfg(feature = "cluster")]
 pub mod backup;
 #[cfg(feature = "cluster")]
@@ -39,6 +44,7 @@ pub mod etcd;
 pub mod follow;
 #[cfg(feature = "cluster")]
 pub mod lists;
+pub mod liveness;
 #[cfg(feature = "cluster")]
 pub mod long_reads;
 #[cfg(feature = "cluster")]
@@ -46,6 +52,8 @@ pub mod manual_large_txn;
 #[cfg(feature = "cluster")]
 pub mod raw_snapshots;
 pub mod register;
+#[cfg(feature = "cluster")]
+pub mod rivals;
 pub mod scheduler;
 #[cfg(feature = "cluster")]
 pub mod tenants;
@@ -224,6 +232,11 @@ pub trait Workload: Send + Sync {
 
     /// Runs one client until its work is done or it is stopped.
     fn client(&self, client: WorkloadClient) -> ClientTask;
+
+    /// Returns the progress of the clients, if each must commit within a bound after the faults.
+    fn liveness(&self) -> Option<&liveness::Liveness> {
+        None
+    }
 
     /// Makes all clients finish after their current operation.
     fn stop(&self);

@@ -12,6 +12,7 @@ use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_cli
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
 use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
+use kiva_testkit::workload::rivals::{Contention, Retries, Rivals};
 
 const FAULT_TIME: Duration = Duration::from_secs(6);
 
@@ -329,6 +330,32 @@ fn the_same_transactions_have_write_skew_without_the_option() {
     });
     let failure = failure.expect("some seed fails").to_string();
     assert!(failure.contains("forbidden cycle"), "{failure}");
+}
+
+/// Each kind of contention has one short seed, because clients without pauses take many steps.
+#[test]
+fn every_rival_commits_in_time_and_exactly_once() {
+    let kinds = Contention::ALL.len() as u64;
+    pass_with(0..kinds, WorkloadKind::Rivals, FAULT_TIME / 3, |_| {});
+    pass(kinds..seeds() / 2, WorkloadKind::Rivals);
+}
+
+#[test]
+fn a_slow_report_starves_if_it_only_backs_off() {
+    let clients = Rivals::new(Contention::SlowReport, Retries::Backoff);
+    let trace = EventTrace::disabled();
+    let run = simulate_clients(0, WorkloadKind::Rivals, &clients, Duration::ZERO, &trace, |_| {});
+    let failure = run.expect_err("the report never commits").to_string();
+    assert_eq!(failure.lines().next(), Some("clients starve, without a commit in 2s: c0"));
+}
+
+#[test]
+fn atomic_operations_apply_exactly_once_in_the_order_of_their_commits() {
+    let runs = pass(0..seeds().div_ceil(3), WorkloadKind::Atomics);
+    assert!(sum_of_verdicts(&runs, "committed") > 20 * runs.len() as u64, "too few commits");
+    for name in ["confirmed", "revoked", "refused"] {
+        assert!(runs.len() < 9 || sum_of_verdicts(&runs, name) > 0, "none is {name}");
+    }
 }
 
 /// Covers 3C-tso and 3C-id: scheduler members crash, pause and are partitioned, and no timestamp or

@@ -88,7 +88,7 @@ fn every_seeded_bug_of_stores_is_found() {
     });
 }
 
-/// Seeded bugs of transactions, with the bank workload and its change feed.
+/// Seeded bugs of transactions, each with a workload that uses the broken rule.
 #[test]
 fn every_seeded_bug_of_transactions_is_found() {
     use kiva_txn::flaw::{TxnFlaw, plant};
@@ -105,6 +105,10 @@ fn every_seeded_bug_of_transactions_is_found() {
             TxnFlaw::ValidationIgnoresLocks
             | TxnFlaw::ValidationIgnoresInFlight
             | TxnFlaw::ValidationInTheFuture => WorkloadKind::Serializable,
+            TxnFlaw::AtomicRepeatsCommit
+            | TxnFlaw::AtomicIgnoresRollback
+            | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,
+            TxnFlaw::ReservationsIgnored => WorkloadKind::Rivals,
             _ => WorkloadKind::Bank,
         };
         let found = failure(seed, workload, Duration::from_secs(12), |_| {});

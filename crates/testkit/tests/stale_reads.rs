@@ -33,8 +33,13 @@ fn stale_reads_are_equal_and_final() {
             config.api = WorkloadKind::Bank.api_version(seed);
             let mut cluster = SimCluster::new(&mut sim, config);
             let profile = kind.fault_profile(seed, FAULT_TIME);
-            let summary =
-                run_workload(&mut cluster, &mut sim, &*kind.workload(), &profile, RECOVERY_TIME)?;
+            let summary = run_workload(
+                &mut cluster,
+                &mut sim,
+                &*kind.workload(seed),
+                &profile,
+                RECOVERY_TIME,
+            )?;
             stale_reads += cluster.stale_read_count();
             Ok(summary)
         });

@@ -11,6 +11,9 @@
 //!                                      work that is unfinished at the
 //!                                      deadline is a liveness failure
 //! ```
+//!
+//! A workload may ask for a [liveness phase](crate::workload::liveness) before its clients end. The
+//! deadline then counts from the end of that phase.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,6 +24,7 @@ use std::time::Duration;
 use kiva_base::{Clock, Moment};
 
 use super::{EventTrace, Fault, FaultProfile, FaultSchedule, Host, SimExecutor, SimRng, SimTime};
+use crate::workload::liveness::Liveness;
 use crate::workload::{KvClient, Workload, WorkloadClient};
 
 /// Maximum number of steps without any time passing; more indicate a livelock.
@@ -28,6 +32,13 @@ const STEPS_WITHOUT_TIME_MAX: u64 = 1_000_000;
 
 /// Messages delayed by more than this are awaited after the rest of the run.
 const LATE_MESSAGE: Duration = Duration::from_secs(1);
+
+/// Time for which all clients rest before the liveness phase. It outlasts the locks and
+/// reservations that they have abandoned, and the write pressure of a restarted engine.
+const REST_TIME: Duration = Duration::from_secs(6);
+
+/// Rounds of the liveness phase. In the first, a client may win only because it has woken first.
+const LIVENESS_ROUNDS: u32 = 3;
 
 /// Context that all parts of a simulation share.
 pub struct SimContext {
@@ -141,7 +152,7 @@ pub fn run_workload(
     recovery_time: Duration,
 ) -> Result<RunSummary, RunFailure> {
     let schedule = FaultSchedule::draw(&sim.rng.stream("faults"), profile, &cluster.hosts());
-    let deadline = schedule.end_at() + recovery_time;
+    let mut deadline = schedule.end_at() + recovery_time;
     let choices = sim.rng.stream("play");
     let faults = BTreeMap::new();
     let mut run = RunState {
@@ -158,6 +169,12 @@ pub fn run_workload(
         run.start(number);
     }
     run.until(deadline, |run| run.schedule.next_at().is_none())?;
+    let mut longest_round = None;
+    if let Some(liveness) = workload.liveness() {
+        run.rest(liveness, deadline)?;
+        longest_round = Some(run.check_liveness(liveness, recovery_time)?);
+        deadline = run.sim.time.now() + recovery_time;
+    }
     workload.stop();
     let is_idle = |run: &RunState<'_>| run.sim.executor.count_of(Host::is_client) == 0;
     run.until(deadline, is_idle)?;
@@ -169,6 +186,10 @@ pub fn run_workload(
     run.await_late_messages(recovery_time)?;
     let mut faults = run.faults;
     faults.extend(run.cluster.fault_counts().into_iter().filter(|(_, count)| *count > 0));
+    let verdict = match longest_round {
+        Some(round) => format!("all commit within {} ms, {verdict}", round.as_millis()),
+        None => verdict,
+    };
     Ok(RunSummary { simulated: run.sim.time.now().elapsed(), steps: run.steps, verdict, faults })
 }
 
@@ -192,6 +213,41 @@ impl RunState<'_> {
     fn start(&mut self, number: u64) {
         let client = self.new_client(number);
         self.sim.executor.start(Host::Client(number), "client", self.workload.client(client));
+    }
+
+    /// Lets the clients rest until the faults have no more effects.
+    fn rest(&mut self, liveness: &Liveness, deadline: Moment) -> Result<(), RunFailure> {
+        liveness.begin_rest();
+        self.until(deadline, |_| liveness.is_at_rest())?;
+        let end = self.sim.time.now() + REST_TIME;
+        self.until(deadline + REST_TIME, |run| {
+            run.sim.time.now() >= end && run.cluster.is_settled(run.sim)
+        })
+    }
+
+    /// Checks that every client commits in every round, and returns the duration of the longest.
+    fn check_liveness(
+        &mut self,
+        liveness: &Liveness,
+        recovery_time: Duration,
+    ) -> Result<Duration, RunFailure> {
+        let bound = liveness.bound();
+        let mut longest = Duration::ZERO;
+        for _ in 0..LIVENESS_ROUNDS {
+            let start = self.sim.time.now();
+            let is_over = |run: &RunState<'_>| {
+                liveness.is_round_complete() || run.sim.time.now() > start + bound
+            };
+            liveness.begin_round();
+            self.until(start + bound + recovery_time, is_over)?;
+            if !liveness.is_round_complete() {
+                let starving = liveness.describe_starving();
+                let reason = format!("clients starve, without a commit in {bound:?}: {starving}");
+                return Err(self.liveness_failure(&reason));
+            }
+            longest = longest.max(self.sim.time.now().since(start));
+        }
+        Ok(longest)
     }
 
     fn verify(&mut self) {

@@ -17,6 +17,7 @@ use kiva_client::{ApiVersion, Client, KvPair};
 use kiva_engine::Order;
 use kiva_kv::KeyMode;
 
+use super::liveness::Liveness;
 use super::{ClientTask, OpError, Workload, WorkloadClient};
 use crate::check::Value;
 use crate::sim::Probability;
@@ -88,6 +89,10 @@ impl Workload for WithTenants<'_> {
             Some(position) => Box::pin(self.tenants[position as usize].clone().run(client)),
             None => self.workload.client(client),
         }
+    }
+
+    fn liveness(&self) -> Option<&Liveness> {
+        self.workload.liveness()
     }
 
     fn stop(&self) {

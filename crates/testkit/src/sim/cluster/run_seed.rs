@@ -17,10 +17,12 @@ use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
     SimContext, SimRng, StopMode, SystemUnderTest,
 };
+use crate::workload::atomics::{self, Atomics, Mix};
 use crate::workload::bank::account;
 use crate::workload::follow::FollowWorkload;
 use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
+use crate::workload::rivals::{self, Contention, Retries, Rivals};
 use crate::workload::tenants::WithTenants;
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
@@ -67,6 +69,10 @@ pub enum WorkloadKind {
     Lists,
     /// The same with scans, and with most transactions serializable.
     Serializable,
+    /// Transactions that contend without pauses; after the faults every client must commit.
+    Rivals,
+    /// Atomic operations beside reads and overwrites of their keys, with settled outcomes.
+    Atomics,
     /// Lists, with splits, placed by the real scheduler.
     #[value(name = "place", alias = "placement")]
     Placement,
@@ -111,6 +117,8 @@ impl WorkloadKind {
                 | Self::LongReads
                 | Self::Lists
                 | Self::Serializable
+                | Self::Rivals
+                | Self::Atomics
         )
     }
 
@@ -131,7 +139,7 @@ impl WorkloadKind {
     }
 
     /// Creates the clients.
-    pub fn workload(self) -> Box<dyn Workload> {
+    pub fn workload(self, seed: u64) -> Box<dyn Workload> {
         match self {
             Self::Register | Self::Membership => {
                 Box::new(Register::new(workload::register::Options::default()))
@@ -164,6 +172,8 @@ impl WorkloadKind {
             Self::LongReads => Box::new(LongReads::default()),
             Self::Lists => Box::new(Lists::default()),
             Self::Serializable => Box::new(Lists::serializable(IsolationLevel::Serializable)),
+            Self::Rivals => Box::new(Rivals::new(Contention::of_seed(seed), Retries::Run)),
+            Self::Atomics => Box::new(Atomics::new(Mix::of_seed(seed))),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
             Self::Follow => Box::new(FollowWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
@@ -232,7 +242,9 @@ impl WorkloadKind {
             | Self::RawSnapshots
             | Self::LongReads
             | Self::Lists
-            | Self::Serializable => {
+            | Self::Serializable
+            | Self::Rivals
+            | Self::Atomics => {
                 // Wrong clocks would outvote the scheduler's, and change the speed of timestamps.
                 profile.clock_jumps.take_if(|_| self == Self::LongReads);
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
@@ -273,7 +285,7 @@ pub fn simulate(
     adjust: impl FnOnce(&mut SimConfig),
 ) -> Result<RunSummary, RunFailure> {
     let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
-    let workload = followed.clone().map_or_else(|| kind.workload(), |it| Box::new(it));
+    let workload = followed.clone().map_or_else(|| kind.workload(seed), |it| Box::new(it));
     simulate_clients(seed, kind, &*workload, fault_duration, trace, |config| {
         config.followed = followed;
         adjust(config);
@@ -318,6 +330,19 @@ pub fn simulate_clients(
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
+        }
+        if matches!(kind, WorkloadKind::Rivals | WorkloadKind::Atomics) {
+            let starts: &[&'static str] = match kind {
+                WorkloadKind::Rivals => &rivals::REGION_STARTS,
+                _ => &atomics::REGION_STARTS,
+            };
+            let boundary =
+                |start: &&'static str| keys::stored(api, KeyMode::Txn, &Key::from(*start));
+            config.split_keys = starts.iter().map(boundary).collect();
+            config.options.region_bounds = Options::new(0).region_bounds;
+            // A commit can be settled only above the safe point. No lifetime is long enough for
+            // that, because clocks jump by up to an hour.
+            config.version_lifetime = None;
         }
         if kind == WorkloadKind::LongReads {
             config.version_lifetime = Some(long_reads::VERSION_LIFETIME);
