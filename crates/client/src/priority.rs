@@ -31,8 +31,8 @@ use crate::{Client, IsolationLevel, Transaction};
 
 /// Claim of a transaction to go before its rivals, after a conflict.
 ///
-/// [`Client::run`] uses it by itself. Other retry loops take it from [`Transaction::priority`], pass
-/// it to [`Client::begin_with_priority`], and finally to [`Client::release`].
+/// [`Client::run`] uses it by itself. Other retry loops take it from [`Transaction::priority`],
+/// pass it to [`Client::begin_with_priority`], and finally to [`Client::release`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Priority {
     /// Start timestamp of the first attempt.

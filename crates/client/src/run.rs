@@ -36,8 +36,8 @@ impl Client {
     ///
     /// After a conflict or a deadlock it starts again, until the client's timeout, so the body
     /// should have no other effects. It then has [priority](Priority) over younger rivals. A commit
-    /// with an unknown outcome is [settled](Client::settle), and repeated only if it has failed; the
-    /// outcome stays unknown if the cluster does not answer for another timeout.
+    /// with an unknown outcome is [settled](Client::settle), and repeated only if it has failed;
+    /// the outcome stays unknown if the cluster does not answer for another timeout.
     ///
     /// ```no_run
     /// # use kiva_client::{Client, IsolationLevel, KeyRange, RunError};
@@ -72,8 +72,8 @@ impl Client {
         }
     }
 
-    /// Commits a transaction that only writes, exactly once like [`Client::run`]. Returns the commit
-    /// timestamp, or `None` if there were no writes.
+    /// Commits a transaction that only writes, exactly once like [`Client::run`]. Returns the
+    /// commit timestamp, or `None` if there were no writes.
     ///
     /// It takes one timestamp and one request if its keys are in one region. `body` cannot read, so
     /// a conflict does not concern it: it is simply called again.

@@ -3,8 +3,8 @@
 //! A transaction reads a snapshot at its start timestamp, together with its own writes, which are
 //! buffered in this process until [`Transaction::commit`]. The commit succeeds if no other
 //! transaction has committed a write to one of its keys meanwhile (snapshot isolation): of two
-//! transactions that write the same key, one fails with [a conflict](crate::CommitError::Conflict). Keys that are
-//! only read are not checked; [`Transaction::lock`] adds a key to the check, and
+//! transactions that write the same key, one fails with [a conflict](crate::CommitError::Conflict).
+//! Keys that are only read are not checked; [`Transaction::lock`] adds a key to the check, and
 //! [`IsolationLevel::Serializable`] adds all reads and scans.
 //!
 //! Under contention it is cheaper to wait than to restart: [`Transaction::get_for_update`] locks a
@@ -244,7 +244,8 @@ impl Transaction {
         }
     }
 
-    /// Notes the whole range of a scan with a limit, which only widens the [priority](Self::priority).
+    /// Notes the whole range of a scan with a limit, which only widens the
+    /// [priority](Self::priority).
     pub fn add_requested_range(&self, range: KeyRange) {
         let mut requested = self.requested.lock().ignore_poison();
         if requested.len() < Priority::RANGES_MAX {

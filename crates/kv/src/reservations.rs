@@ -172,7 +172,8 @@ impl Reservations {
         })
     }
 
-    /// Holds back the writers that start after the attempt of `start_ts`. No effect after a release.
+    /// Holds back the writers that start after the attempt of `start_ts`. No effect after a
+    /// release.
     pub(crate) fn claim(&self, age: Timestamp, start_ts: Timestamp, hold: Duration, now: Moment) {
         self.update(now, |state| {
             let Some(own) = state.by_age.get_mut(&age) else { return };

@@ -2,7 +2,8 @@
 //!
 //! In two-phase commit that timestamp is fetched after the prewrite. The client stamps the locks
 //! before it commits the primary, so whoever resolves them later finds the final value. If a reader
-//! pushes the timestamp, the client stamps again. A value only rises, so a late request is harmless.
+//! pushes the timestamp, the client stamps again. A value only rises, so a late request is
+//! harmless.
 
 use kiva_api::store::StampLocks;
 use kiva_base::error::KeyError;

@@ -55,8 +55,8 @@ impl PessimisticLocks {
         Ok(keys)
     }
 
-    /// Lets the leader of the next region skip the locked keys, which takes one request however many
-    /// they are. Returns `None` if it does not.
+    /// Lets the leader of the next region skip the locked keys, which takes one request however
+    /// many they are. Returns `None` if it does not.
     async fn lock_free_keys(
         &mut self,
         scan: &mut LockingScan,

@@ -31,9 +31,9 @@ impl Transaction {
         Ok(self.finish_in_background(committed))
     }
 
-    /// Commits like [`Transaction::commit`], and [settles](crate::Client::settle) an unknown outcome.
-    /// It stays unknown only if that fails too; a transaction that did not commit fails with
-    /// [`CommitError::RolledBack`].
+    /// Commits like [`Transaction::commit`], and [settles](crate::Client::settle) an unknown
+    /// outcome. It stays unknown only if that fails too; a transaction that did not commit fails
+    /// with [`CommitError::RolledBack`].
     pub async fn commit_settled(mut self) -> Result<Option<Timestamp>, CommitError> {
         self.commit_and_settle().await
     }
@@ -43,7 +43,8 @@ impl Transaction {
         self.commit_in_place().await
     }
 
-    /// Does the work of [`Self::commit_settled`]. Afterwards the transaction only tells its priority.
+    /// Does the work of [`Self::commit_settled`]. Afterwards the transaction only tells its
+    /// priority.
     pub(crate) async fn commit_and_settle(&mut self) -> Result<Option<Timestamp>, CommitError> {
         match self.commit_in_place().await {
             Ok(committed) => Ok(self.finish_in_background(committed)),
@@ -148,8 +149,8 @@ impl Transaction {
         self.writes.iter().map(mutation).collect()
     }
 
-    /// Commits the transaction if one store can evaluate its atomic operations. Otherwise turns them
-    /// into puts under locks; only those of the commit timestamp stay.
+    /// Commits the transaction if one store can evaluate its atomic operations. Otherwise turns
+    /// them into puts under locks; only those of the commit timestamp stay.
     async fn commit_atomics(&mut self) -> Result<Option<Committed>, CommitError> {
         self.atomics.check().map_err(CommitError::Refused)?;
         // These keys are checked for conflicts anyway, so their values in this transaction count.
