@@ -59,6 +59,29 @@ fn a_claim_holds_back_later_writers_of_its_keys_until_it_expires() {
 }
 
 #[test]
+fn a_claim_by_age_holds_back_all_writers_until_the_owner_has_its_timestamp() {
+    let all = Reservations::default();
+    queue(&all, 1, "", "w");
+    all.claim(Timestamp(1), Timestamp(1), HOLD, at(0));
+    let mut earlier = all.blocking_claim(Timestamp(10), |_| true, at(0)).expect("it is held back");
+    all.claim(Timestamp(1), Timestamp(20), HOLD, at(0));
+    assert!(earlier.released.try_recv().is_err(), "it is woken");
+    assert!(!is_held_back(&all, 10, "w", 0) && is_held_back(&all, 30, "w", 0));
+}
+
+#[test]
+fn writers_that_were_held_back_pass_after_two_lost_attempts() {
+    let all = Reservations::default();
+    queue(&all, 1, "", "w");
+    let holds_back = [20, 40, 60].map(|start_ts| {
+        all.claim(Timestamp(1), Timestamp(start_ts), HOLD, at(0));
+        is_held_back(&all, 30, "w", 0)
+    });
+    assert_eq!(holds_back, [true, true, false]);
+    assert!(is_held_back(&all, 70, "w", 0));
+}
+
+#[test]
 fn no_number_of_attempts_extends_a_claim_beyond_the_limit() {
     let all = Reservations::default();
     queue(&all, 1, "", "w");

@@ -533,7 +533,8 @@ fn an_upgrade_finishes_by_itself_a_day_after_the_last_old_binary_unless_it_is_he
     done(test.scheduler.hold_upgrade(false)).unwrap();
     assert_eq!([DAY, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1]);
     done(test.scheduler.admit_node(Some(nodes[1]), None)).unwrap();
-    assert_eq!([DAY, DAY / 2, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1, 4]);
+    let versions = [DAY, DAY / 2, DAY / 2].map(|time| test.version_after(time, &nodes));
+    assert_eq!(versions, [1, 1, ClusterVersion::CURRENT.0]);
 }
 
 #[test]
