@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use kiva_base::ClusterVersion;
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use rustix::process::Signal;
@@ -65,15 +66,16 @@ fn a_held_upgrade_keeps_new_features_disabled_until_it_is_resumed() {
     assert_eq!((&held["cluster_version"], &held["finishes_in_s"]), (&1.into(), &Value::Null));
     assert!(server.signal(Signal::TERM).status.success());
 
+    let current = ClusterVersion::CURRENT.0;
     let server = member(dir.path(), "upgrade-delay-ms = 0");
-    wait_for_status(&server, |status| status["nodes"][0]["binary_version"] == 4);
+    wait_for_status(&server, |status| status["nodes"][0]["binary_version"] == current);
     let refused = server.ctl(&["config", "set", "merges-max", "1"]);
     assert!(refused.stderr.contains("kiva ctl upgrade finish"), "{refused:?}");
     wait_until_ready(&server.address);
     assert!(!dir.path().join("etcd").exists());
 
     server.ctl(&["upgrade", "resume"]).done();
-    wait_for_status(&server, |status| status["nodes"][0]["version_in_use"] == 4);
+    wait_for_status(&server, |status| status["nodes"][0]["version_in_use"] == current);
     server.ctl(&["config", "set", "merges-max", "1"]).done();
 }
 
