@@ -62,6 +62,22 @@ pub struct KvPair {
     pub value: Bytes,
 }
 
+impl KvPair {
+    /// Returns a pair for each of `keys` that was found. `wire` and `found` have keys in wire form.
+    pub(crate) fn in_requested_order(
+        keys: Vec<Key>,
+        wire: Vec<Bytes>,
+        found: impl Iterator<Item = (Key, Bytes)>,
+    ) -> Vec<Self> {
+        let found = BTreeMap::from_iter(found);
+        let pair = |(key, wire): (Key, Bytes)| {
+            let value = found.get(&Key(wire))?.clone();
+            Some(Self { key, value })
+        };
+        keys.into_iter().zip(wire).filter_map(pair).collect()
+    }
+}
+
 /// Remaining lifetime of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ttl {
@@ -132,12 +148,7 @@ impl Raw {
         let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
             .await
             .map_err(|failure| failure.error)?;
-        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
-        let pair = |(key, wire): (Key, Bytes)| {
-            let value = found.get(&Key(wire))?.clone();
-            Some(KvPair { key, value })
-        };
-        Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
+        Ok(KvPair::in_requested_order(keys, wire, answers.into_iter().flatten()))
     }
 
     /// Returns the remaining TTL of `key`; `None` if it is absent.

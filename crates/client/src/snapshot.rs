@@ -1,6 +1,5 @@
 //! Reads at a timestamp.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -202,12 +201,7 @@ impl Snapshot {
         let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
             .await
             .map_err(|failure| failure.error)?;
-        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
-        let pair = |(key, wire): (Key, Bytes)| {
-            let value = found.get(&Key(wire))?.clone();
-            Some(KvPair { key, value })
-        };
-        Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
+        Ok(KvPair::in_requested_order(keys, wire, answers.into_iter().flatten()))
     }
 
     pub(crate) async fn pairs(

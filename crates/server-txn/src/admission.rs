@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::error::TxnError;
 use crate::limits::{CALL_MEMORY, MEMORY_WAIT_MAX, RECENT_COMMITS_MAX, WATCHES_MAX};
 
-/// What the port knows about a call.
+/// Context of a call, from the port that has received it.
 pub(crate) struct CallOrigin {
     /// `None` without TLS, and for a node.
     pub(crate) caller: Option<Caller>,
