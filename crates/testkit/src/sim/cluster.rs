@@ -521,6 +521,7 @@ impl SimCluster {
         self.config.request_delays = Probability::NEVER;
         self.config.disconnects = Probability::NEVER;
         self.config.task_stalls = Probability::NEVER;
+        self.config.has_slow_tasks = false;
 
         self.raft_net.heal();
         self.snapshot_net.heal();

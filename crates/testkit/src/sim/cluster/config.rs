@@ -61,6 +61,8 @@ pub struct SimConfig {
     pub starts_wrong_directories: bool,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
+    /// True if a background task may take seconds. An ingestion stalls its region for so long.
+    pub has_slow_tasks: bool,
     /// Regions are split, at random and when they have grown.
     pub splits: bool,
     /// Lifetime of old versions; `None` disables garbage collection.
@@ -160,6 +162,7 @@ impl SimConfig {
             injected_crash_modes: Vec::new(),
             scheduler_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
             task_stalls: Probability::percent([0, 0, 2][rng.index(3)]),
+            has_slow_tasks: true,
         }
     }
 

@@ -235,6 +235,7 @@ impl Machine {
         self.dir.log_disk.crash_after(u64::from(u32::MAX));
         if let Some(process) = &mut self.process {
             process.request_delays = Probability::NEVER;
+            process.has_slow_tasks = false;
         }
     }
 

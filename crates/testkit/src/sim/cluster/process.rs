@@ -95,6 +95,7 @@ pub(super) struct StoreProcess {
     /// Requests descheduled on the way to the mailbox, with the time at which they continue.
     delayed_requests: Vec<(Moment, StoreMsg)>,
     pub(super) request_delays: Probability,
+    pub(super) has_slow_tasks: bool,
     rng: SimRng,
     /// Names of the events since the last check, for crash injection.
     pub(super) events: Vec<&'static str>,
@@ -187,6 +188,7 @@ impl StoreProcess {
             messages: VecDeque::new(),
             delayed_requests: Vec::new(),
             request_delays: config.request_delays,
+            has_slow_tasks: config.has_slow_tasks,
             rng: SimRng::from_seed(machine.rng().next_u64()),
             events: Vec::new(),
             leased: Vec::new(),
@@ -347,18 +349,22 @@ impl StoreProcess {
                 BackgroundTask::Notify { flush_first: true, .. } => "starts flushing for a merge",
                 BackgroundTask::Notify { .. } => "starts a notification",
             });
-            // A large amount of data takes long: other work continues meanwhile, and may make the
-            // task obsolete.
-            let is_large =
-                task.queue() == TaskQueue::Data && self.rng.happens(Probability::percent(10));
-            let time = if is_large {
-                self.rng.duration(&REQUEST_DELAY)
-            } else {
-                log_uniform_delay(&mut self.rng, 21)
-            };
+            let time = self.draw_task_time(&task);
             self.backlog.add_task(task, now + time);
         }
         Ok(output)
+    }
+
+    fn draw_task_time(&mut self, task: &BackgroundTask) -> Duration {
+        if !self.has_slow_tasks {
+            return log_uniform_delay(&mut self.rng, 13);
+        }
+        // A large amount of data takes long: other work continues meanwhile, and may make the task
+        // obsolete.
+        if task.queue() == TaskQueue::Data && self.rng.happens(Probability::percent(10)) {
+            return self.rng.duration(&REQUEST_DELAY);
+        }
+        log_uniform_delay(&mut self.rng, 21)
     }
 
     /// Delays random requests, as if their threads had been descheduled between the decision and
