@@ -172,6 +172,17 @@ impl Block {
         self.slots.partition_point(|slot| self.key_of(slot) < key)
     }
 
+    /// Like [`Self::seek`], among the entries from `first` on. Costs less the nearer the key is.
+    pub(crate) fn seek_from(&self, mut first: usize, key: &[u8]) -> usize {
+        let mut step = 1;
+        while first + step <= self.count() && self.key(first + step - 1) < key {
+            first += step;
+            step *= 2;
+        }
+        let candidates = &self.slots[first..self.count().min(first + step - 1)];
+        first + candidates.partition_point(|slot| self.key_of(slot) < key)
+    }
+
     /// Returns the positions of the entries from `start` to before `end`.
     pub(crate) fn range(&self, start: &[u8], end: &[u8]) -> std::ops::Range<usize> {
         // A scan takes most blocks whole, and a point read hardly more than one entry.

@@ -150,7 +150,7 @@ impl BlockRange {
     fn skip_below(&mut self, key: &[u8]) -> bool {
         let Range { start, end } = self.positions;
         let remains = start < end && self.block.key(end - 1) >= key;
-        self.positions.start = if remains { self.block.seek(key).max(start) } else { end };
+        self.positions.start = if remains { self.block.seek_from(start, key) } else { end };
         remains
     }
 
