@@ -74,6 +74,8 @@ pub enum Feature {
     /// Commands of stores for reservations, atomic operations and scans that skip locks. They write
     /// no new format, but a transaction must find them on every leader.
     TxnExtensions,
+    /// Values of 256 to 511 bytes inside lock and write records.
+    WideShortValues,
 }
 
 impl Feature {
@@ -92,6 +94,7 @@ impl Feature {
         Self::RangeJournal,
         Self::ToolRecords,
         Self::TxnExtensions,
+        Self::WideShortValues,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -119,6 +122,7 @@ impl Feature {
             Self::RangeJournal => (4, "range-journal"),
             Self::ToolRecords => (4, "tool-records"),
             Self::TxnExtensions => (5, "txn-extensions"),
+            Self::WideShortValues => (5, "wide-short-values"),
         };
         (ClusterVersion(since), name)
     }

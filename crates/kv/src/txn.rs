@@ -17,7 +17,7 @@ use kiva_txn::{
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
     ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, StoredTs, TxnDecision,
-    TxnStatus, ValueFamily,
+    TxnStatus,
 };
 
 use crate::admission::AdmissionClass;
@@ -279,12 +279,8 @@ impl WriteCommand for Prewrite {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
-        let family = if view.cluster_version.allows(Feature::SeparateFamilies) {
-            ValueFamily::Value
-        } else {
-            ValueFamily::Default
-        };
-        let outcome = kiva_txn::prewrite_into(view.snapshot, self, view.max_ts, family)?;
+        let RegionView { snapshot, max_ts, cluster_version, .. } = *view;
+        let outcome = kiva_txn::prewrite_for_version(snapshot, self, max_ts, cluster_version)?;
         // A late repetition succeeds because of the records of the first request, whatever its age.
         let is_written = |mutation: &Mutation| mutation.op != MutationOp::CheckNotExists;
         let is_repetition = outcome.reply.is_ok()

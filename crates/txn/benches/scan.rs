@@ -39,8 +39,8 @@ fn main() {
     for case in [
         Case { value_size: 100, versions: 1 },
         Case { value_size: 100, versions: 10 },
-        Case { value_size: 256, versions: 1 },
-        Case { value_size: 256, versions: 10 },
+        Case { value_size: 600, versions: 1 },
+        Case { value_size: 600, versions: 10 },
     ] {
         let directory = tempfile::tempdir().expect("makes a directory");
         let engine = TreeEngine::open(directory.path(), Options::default()).expect("opens");

@@ -21,7 +21,7 @@ use kiva_base::{EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::{SHORT_VALUE_SIZE_MAX, encode_key};
+use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::MvccReader;
@@ -48,7 +48,7 @@ pub fn atomic_commit(
     let least_commit_ts = |request: &AtomicCommit| request.min_commit_ts.max(request.start_ts);
     let mut batch = CommitBatch {
         reader: MvccReader::new(view),
-        writer: MvccWriter::with_value_family(crate::ValueFamily::Value),
+        writer: MvccWriter::new(),
         bounds,
         repetitions_from: requests.iter().map(least_commit_ts).min().unwrap_or_default(),
         keys: BTreeMap::new(),
@@ -206,13 +206,7 @@ impl<'a> CommitBatch<'a> {
     fn write(&mut self, key: &Key, change: KeyChange, start_ts: Timestamp, commit_ts: Timestamp) {
         let state = self.keys.get_mut(key).expect("all keys of the request are loaded");
         let write = match &change {
-            KeyChange::Put(value) if value.len() <= SHORT_VALUE_SIZE_MAX => {
-                Write::new(WriteKind::Put, start_ts, Some(value.clone()))
-            }
-            KeyChange::Put(value) => Write {
-                value_family: self.writer.put_value(&state.encoded, start_ts, value),
-                ..Write::new(WriteKind::Put, start_ts, None)
-            },
+            KeyChange::Put(value) => self.writer.record_of_put(&state.encoded, start_ts, value),
             KeyChange::Delete => Write::new(WriteKind::Delete, start_ts, None),
             KeyChange::Lock => Write::new(WriteKind::Lock, start_ts, None),
         };

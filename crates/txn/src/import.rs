@@ -5,11 +5,10 @@
 //! writes the same records again.
 
 use bytes::Bytes;
-use kiva_base::{EncodedKey, Key, Timestamp, codec};
+use kiva_base::{ClusterVersion, EncodedKey, Key, Timestamp, codec};
 use kiva_engine::WriteBatch;
 
-use crate::limits::SHORT_VALUE_SIZE_MAX;
-use crate::record::ValueFamily;
+use crate::limits::NARROW_VALUE_SIZE_MAX;
 use crate::requirements::Requirements;
 use crate::write::{Write, WriteKind};
 use crate::writer::MvccWriter;
@@ -30,7 +29,7 @@ impl WriteVersions {
     pub fn stored_size(key: &[u8], value: &[u8]) -> usize {
         /// Timestamps, tags and lengths.
         const RECORD_OVERHEAD: usize = 28;
-        let records = if value.len() <= SHORT_VALUE_SIZE_MAX { 1 } else { 2 };
+        let records = if value.len() <= NARROW_VALUE_SIZE_MAX { 1 } else { 2 };
         records * (codec::encoded_len(key.len()) + RECORD_OVERHEAD) + value.len()
     }
 }
@@ -42,19 +41,15 @@ impl Requirements for WriteVersions {
 }
 
 /// Returns the batch with the versions.
-pub fn write_versions(request: &WriteVersions) -> WriteBatch {
+pub fn write_versions(request: &WriteVersions, version: ClusterVersion) -> WriteBatch {
     let WriteVersions { start_ts, commit_ts, ref pairs } = *request;
-    let mut writer = MvccWriter::new();
+    let mut writer = MvccWriter::for_version(version);
     for (key, value) in pairs {
         let key = key.encode();
-        let (kind, short_value, value_family) = match value {
-            None => (WriteKind::Delete, None, ValueFamily::default()),
-            Some(value) if value.len() <= SHORT_VALUE_SIZE_MAX => {
-                (WriteKind::Put, Some(value.clone()), ValueFamily::default())
-            }
-            Some(value) => (WriteKind::Put, None, writer.put_value(&key, start_ts, value)),
+        let write = match value {
+            Some(value) => writer.record_of_put(&key, start_ts, value),
+            None => Write::new(WriteKind::Delete, start_ts, None),
         };
-        let write = Write { value_family, ..Write::new(kind, start_ts, short_value) };
         writer.put_write(&key, commit_ts, &write);
     }
     writer.into_batch()

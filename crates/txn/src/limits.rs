@@ -8,8 +8,12 @@ use kiva_base::{EncodedKey, Key, codec};
 pub const ENCODED_KEY_SIZE_MAX: usize = 8 * 1024;
 
 /// Largest value in bytes that is stored inside a lock or write record instead of the value family.
-/// Its length fits into one byte. Saves most transactions a third of their writes and one read.
-pub const SHORT_VALUE_SIZE_MAX: usize = 255;
+/// That saves a one-phase commit half of its writes, and a read half of its lookups. A two-phase
+/// commit writes such a value twice, which costs more than that for longer ones.
+pub const SHORT_VALUE_SIZE_MAX: usize = 511;
+
+/// The same below cluster version 5, whose records have only one byte for the length.
+pub const NARROW_VALUE_SIZE_MAX: usize = u8::MAX as usize;
 
 /// Most transactions that share the lock of a key. Each one that joins or leaves rewrites all of
 /// them.
@@ -60,7 +64,7 @@ pub const CHECKED_LOCKS_SIZE_MAX: usize = 32 * 1024 * 1024;
 
 const _: () =
     assert!(ENCODED_KEY_SIZE_MAX + codec::TIMESTAMP_SIZE < kiva_engine::limits::KEY_SIZE_MAX);
-const _: () = assert!(SHORT_VALUE_SIZE_MAX <= u8::MAX as usize);
+const _: () = assert!(SHORT_VALUE_SIZE_MAX < 1 << 9, "a byte and a flag hold the length");
 const _: () = assert!(RESOLVE_LOCKS_EXAMINED_MAX >= RESOLVE_LOCKS_MAX);
 
 /// Returns the bytes that a lock adds to a response.

@@ -17,6 +17,7 @@
 //!        [ varint(generation) ]           flag 0x20: of a large transaction, never zero
 //!
 //! flag 0x40: the long value of a put is in the value family, not in the default one
+//! flag 0x80: the short value has 256 bytes more than its length says
 //! ```
 //!
 //! Several transactions may share a key if none of them changes it. Their locks are stored in one
@@ -35,7 +36,7 @@ use kiva_base::codec::{self, DecodeError};
 use kiva_base::error::LockKind;
 use kiva_base::{EncodedKey, Key, LockInfo, Timestamp};
 
-use crate::record::{RecordReader, ValueFamily, put_key, put_short_value, put_timestamp};
+use crate::record::{RecordReader, ValueFamily, is_wide, put_key, put_short_value, put_timestamp};
 use crate::writer::MvccWriter;
 
 const VERSION: u8 = 1;
@@ -48,18 +49,12 @@ const IS_ASYNC_COMMIT: u8 = 0x08;
 const HAS_ROLLBACKS: u8 = 0x10;
 const HAS_GENERATION: u8 = 0x20;
 const IN_VALUE_FAMILY: u8 = 0x40;
-const ALL_FLAGS: u8 = HAS_SHORT_VALUE
-    | HAS_MIN_COMMIT_TS
-    | HAS_FOR_UPDATE_TS
-    | IS_ASYNC_COMMIT
-    | HAS_ROLLBACKS
-    | HAS_GENERATION
-    | IN_VALUE_FAMILY;
+const IS_WIDE: u8 = 0x80;
 
 /// Lock of a transaction on a key (Percolator §2.2, the `lock` column).
 ///
 /// Invariants:
-/// - Only a put has a short value, of at most 255 bytes. A put without one has a long value at
+/// - Only a put has a short value, of at most 511 bytes. A put without one has a long value at
 ///   `start_ts` in `value_family`.
 /// - Only an async commit has secondaries.
 /// - A shared lock changes no value and is committed in two phases. The locks in `shared_with` are
@@ -149,6 +144,7 @@ impl Lock {
         let mut flags = 0;
         let mut set = |flag, is_set| flags |= if is_set { flag } else { 0 };
         set(HAS_SHORT_VALUE, self.short_value.is_some());
+        set(IS_WIDE, is_wide(self.short_value.as_ref()));
         set(HAS_MIN_COMMIT_TS, !self.min_commit_ts.is_zero());
         set(HAS_FOR_UPDATE_TS, !self.for_update_ts.is_zero());
         set(IS_ASYNC_COMMIT, self.async_commit.is_some());
@@ -224,15 +220,16 @@ impl Lock {
         let flags = fields.byte("the flags of a lock")?;
         let has = |flag| flags & flag != 0;
         let has_value = has(HAS_SHORT_VALUE) || has(IN_VALUE_FAMILY);
-        let has_both = has(HAS_SHORT_VALUE) && has(IN_VALUE_FAMILY);
-        if flags & !ALL_FLAGS != 0 || (has_value && kind != LockKind::Put) || has_both {
+        let excluded = if has(HAS_SHORT_VALUE) { IN_VALUE_FAMILY } else { IS_WIDE };
+        if (has_value && kind != LockKind::Put) || has(excluded) {
             return Err(DecodeError::Malformed("the flags of a lock"));
         }
         let start_ts = fields.timestamp("the start timestamp of a lock")?;
         let ttl_ms = fields.varint("the TTL of a lock")?;
         let txn_size = fields.varint("the txn_size of a lock")?;
         let primary = fields.key("the primary of a lock")?;
-        let short_value = has(HAS_SHORT_VALUE).then(|| fields.short_value()).transpose()?;
+        let short_value =
+            has(HAS_SHORT_VALUE).then(|| fields.short_value(has(IS_WIDE))).transpose()?;
         let mut optional_timestamp = |is_present: bool, field| {
             if is_present {
                 match fields.timestamp(field)? {

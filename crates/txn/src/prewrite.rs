@@ -42,14 +42,13 @@ use kiva_api::store::{
     AssertionLevel, CommitMode, Mutation, MutationOp, PessimisticAction, Prewrite, PrewriteReply,
 };
 use kiva_base::error::{Assertion, ConflictReason, KeyError, LockKind};
-use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_base::{ClusterVersion, EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::outcome::{Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::record::ValueFamily;
 use crate::requirements::{Requirements, StoredTs};
 use crate::write::{Write, WriteKind};
 use write_locks::AcceptedMutations;
@@ -84,15 +83,15 @@ pub fn prewrite(
     request: &Prewrite,
     max_ts: Timestamp,
 ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
-    prewrite_into(view, request, max_ts, ValueFamily::Value)
+    prewrite_for_version(view, request, max_ts, ClusterVersion::CURRENT)
 }
 
-/// Does the same as [`prewrite`], with long values in this family.
-pub fn prewrite_into(
+/// Does the same as [`prewrite`], in the formats of this cluster version.
+pub fn prewrite_for_version(
     view: &dyn EngineSnapshot,
     request: &Prewrite,
     max_ts: Timestamp,
-    value_family: ValueFamily,
+    version: ClusterVersion,
 ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
     if let Err(refusal) = encode_key(&request.primary) {
         return Ok(Outcome::refused(vec![refusal]));
@@ -131,7 +130,7 @@ pub fn prewrite_into(
             KeyCheck::Refuse(refusal) => return Ok(Outcome::refused(vec![refusal])),
         }
     }
-    checker.finish(max_ts, value_family)
+    checker.finish(max_ts, version)
 }
 
 /// State of a prewrite while it checks its keys.
@@ -435,7 +434,7 @@ impl<'a> PrewriteChecker<'a> {
     fn finish(
         self,
         max_ts: Timestamp,
-        value_family: ValueFamily,
+        version: ClusterVersion,
     ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
         if let Some(refusal) = self.assertion_failed {
             return Ok(Outcome::refused(vec![refusal]));
@@ -443,8 +442,7 @@ impl<'a> PrewriteChecker<'a> {
         if !self.locked.is_empty() {
             return Ok(Outcome::refused(self.locked));
         }
-        let (writer, reply) =
-            self.accepted.write(self.request, &self.reader, max_ts, value_family)?;
+        let (writer, reply) = self.accepted.write(self.request, &self.reader, max_ts, version)?;
         Ok(Outcome { batch: writer.into_batch(), reply: Ok(reply) })
     }
 }

@@ -10,7 +10,7 @@ use kiva_base::codec::{self, DecodeError};
 use kiva_base::{Key, Timestamp};
 use kiva_engine::Cf;
 
-use crate::limits::SHORT_VALUE_SIZE_MAX;
+use crate::limits::{NARROW_VALUE_SIZE_MAX, SHORT_VALUE_SIZE_MAX};
 
 /// Column family of a long value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -92,9 +92,9 @@ impl RecordReader {
         self.take(len, field).map(Key)
     }
 
-    pub(crate) fn short_value(&mut self) -> Result<Bytes, DecodeError> {
-        let len = self.byte("a short value")?;
-        self.take(u64::from(len), "a short value")
+    pub(crate) fn short_value(&mut self, is_wide: bool) -> Result<Bytes, DecodeError> {
+        let low_byte = self.byte("a short value")?;
+        self.take(short_value_len(low_byte, is_wide) as u64, "a short value")
     }
 
     /// Reads the number of items that take at least one byte each. A wrong number is detected
@@ -128,6 +128,16 @@ pub(crate) fn put_key(key: &Key, out: &mut Vec<u8>) {
     out.extend_from_slice(key.as_bytes());
 }
 
+/// Returns true if the length of a short value has a ninth bit, which is a flag of its record.
+pub(crate) fn is_wide(short_value: Option<&Bytes>) -> bool {
+    short_value.is_some_and(|value| value.len() > NARROW_VALUE_SIZE_MAX)
+}
+
+pub(crate) fn short_value_len(low_byte: u8, is_wide: bool) -> usize {
+    usize::from(is_wide) << u8::BITS | usize::from(low_byte)
+}
+
+/// Appends a short value with the low byte of its length.
 pub(crate) fn put_short_value(value: &[u8], out: &mut Vec<u8>) {
     assert!(value.len() <= SHORT_VALUE_SIZE_MAX, "a value of {} bytes is not short", value.len());
     out.push(value.len() as u8);

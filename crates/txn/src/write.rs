@@ -13,6 +13,7 @@
 //!               this record is rolled back on this key
 //!         0x04  protected: a rollback that must not be collapsed
 //!         0x08  the long value of a put is in the value family, not in the default one
+//!         0x10  the short value has 256 bytes more than its length says
 //! ```
 //!
 //! A rollback has no commit timestamp and is stored at the start timestamp of its transaction. If a
@@ -25,7 +26,9 @@ use kiva_base::error::LockKind;
 
 use crate::limits::ROLLBACK_REACH_MS;
 use crate::lock::Lock;
-use crate::record::{RecordReader, ValueFamily, put_short_value, put_timestamp};
+use crate::record::{
+    RecordReader, ValueFamily, is_wide, put_short_value, put_timestamp, short_value_len,
+};
 
 const VERSION: u8 = 1;
 
@@ -33,11 +36,15 @@ const HAS_SHORT_VALUE: u8 = 0x01;
 const HAS_OVERLAPPED_ROLLBACK: u8 = 0x02;
 const IS_PROTECTED: u8 = 0x04;
 const IN_VALUE_FAMILY: u8 = 0x08;
+const IS_WIDE: u8 = 0x10;
+
+/// Bytes of a record before its short value.
+const HEAD_SIZE: usize = 12;
 
 /// Result of a finished transaction on a key (Percolator §2.2, the `write` column).
 ///
 /// Invariants:
-/// - Only a put has a short value, of at most 255 bytes. A put without one has a long value at
+/// - Only a put has a short value, of at most 511 bytes. A put without one has a long value at
 ///   `start_ts` in `value_family`.
 /// - Only a rollback is protected, and a rollback has no overlapped rollback.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,6 +135,7 @@ impl Write {
         let mut flags = 0;
         let mut set = |flag, is_set| flags |= if is_set { flag } else { 0 };
         set(HAS_SHORT_VALUE, self.short_value.is_some());
+        set(IS_WIDE, is_wide(self.short_value.as_ref()));
         set(HAS_OVERLAPPED_ROLLBACK, self.has_overlapped_rollback);
         set(IS_PROTECTED, self.is_protected);
         set(IN_VALUE_FAMILY, self.has_long_value() && self.value_family == ValueFamily::Value);
@@ -137,7 +145,9 @@ impl Write {
             self.kind
         );
 
-        let mut out = vec![VERSION, kind_byte(self.kind), flags];
+        let value_len = self.short_value.as_ref().map_or(0, Bytes::len);
+        let mut out = Vec::with_capacity(HEAD_SIZE + value_len);
+        out.extend([VERSION, kind_byte(self.kind), flags]);
         put_timestamp(self.start_ts, &mut out);
         if let Some(value) = &self.short_value {
             put_short_value(value, &mut out);
@@ -148,9 +158,10 @@ impl Write {
     /// Returns the position of the value if the record is a put of a short value with no other
     /// flag. The value is the rest of the record.
     pub(crate) fn short_value_offset(record: &[u8]) -> Option<usize> {
-        let (head, value) = record.split_first_chunk::<12>()?;
-        let is_put = head[..3] == [VERSION, kind_byte(WriteKind::Put), HAS_SHORT_VALUE];
-        (is_put && usize::from(head[11]) == value.len()).then_some(head.len())
+        let (&[version, kind, flags, .., len], value) = record.split_first_chunk::<HEAD_SIZE>()?;
+        let is_put = [version, kind, flags & !IS_WIDE]
+            == [VERSION, kind_byte(WriteKind::Put), HAS_SHORT_VALUE];
+        (is_put && short_value_len(len, flags & IS_WIDE != 0) == value.len()).then_some(HEAD_SIZE)
     }
 
     /// Decodes a record.
@@ -162,11 +173,13 @@ impl Write {
         let kind = kind_from_byte(fields.byte("the kind of a write record")?)?;
         let flags = fields.byte("the flags of a write record")?;
         let has = |flag| flags & flag != 0;
-        if flags & !allowed_flags(kind) != 0 || (has(HAS_SHORT_VALUE) && has(IN_VALUE_FAMILY)) {
+        let excluded = if has(HAS_SHORT_VALUE) { IN_VALUE_FAMILY } else { IS_WIDE };
+        if flags & !allowed_flags(kind) != 0 || has(excluded) {
             return Err(DecodeError::Malformed("the flags of a write record"));
         }
         let start_ts = fields.timestamp("the start timestamp of a write record")?;
-        let short_value = has(HAS_SHORT_VALUE).then(|| fields.short_value()).transpose()?;
+        let short_value =
+            has(HAS_SHORT_VALUE).then(|| fields.short_value(has(IS_WIDE))).transpose()?;
         fields.finish("the end of a write record")?;
         let is_long = kind == WriteKind::Put && short_value.is_none();
         Ok(Self {
@@ -182,7 +195,7 @@ impl Write {
 
 const fn allowed_flags(kind: WriteKind) -> u8 {
     match kind {
-        WriteKind::Put => HAS_SHORT_VALUE | HAS_OVERLAPPED_ROLLBACK | IN_VALUE_FAMILY,
+        WriteKind::Put => HAS_SHORT_VALUE | IS_WIDE | HAS_OVERLAPPED_ROLLBACK | IN_VALUE_FAMILY,
         WriteKind::Delete | WriteKind::Lock => HAS_OVERLAPPED_ROLLBACK,
         WriteKind::Rollback => IS_PROTECTED,
     }

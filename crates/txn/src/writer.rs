@@ -1,18 +1,26 @@
 //! [`MvccWriter`]: builds the batch of one command from locks, values and write records.
 
-use kiva_base::{EncodedKey, Timestamp};
+use bytes::Bytes;
+use kiva_base::{ClusterVersion, EncodedKey, Feature, Timestamp};
 use kiva_engine::{Cf, WriteBatch};
 
+use crate::limits::{NARROW_VALUE_SIZE_MAX, SHORT_VALUE_SIZE_MAX};
 use crate::lock::Lock;
 use crate::record::ValueFamily;
-use crate::write::Write;
+use crate::write::{Write, WriteKind};
 
 /// Collects the changes of a command. Only this type knows the stored keys and column families.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct MvccWriter {
     batch: WriteBatch,
-    /// Family of new long values.
-    value_family: ValueFamily,
+    /// Version that must be able to read the new values.
+    version: ClusterVersion,
+}
+
+impl Default for MvccWriter {
+    fn default() -> Self {
+        Self::for_version(ClusterVersion::CURRENT)
+    }
 }
 
 impl MvccWriter {
@@ -21,9 +29,24 @@ impl MvccWriter {
         Self::default()
     }
 
-    /// Creates an empty batch whose long values go to this family.
-    pub fn with_value_family(value_family: ValueFamily) -> Self {
-        Self { value_family, ..Self::default() }
+    /// Creates an empty batch whose values are stored as a cluster of this version expects.
+    pub fn for_version(version: ClusterVersion) -> Self {
+        Self { batch: WriteBatch::new(), version }
+    }
+
+    /// Returns true if a value belongs inside its lock and write records.
+    pub fn is_short(&self, value: &[u8]) -> bool {
+        let is_wide = self.version.allows(Feature::WideShortValues);
+        value.len() <= if is_wide { SHORT_VALUE_SIZE_MAX } else { NARROW_VALUE_SIZE_MAX }
+    }
+
+    /// Returns the write record of a put, and writes its value if it is long.
+    pub fn record_of_put(&mut self, key: &EncodedKey, start_ts: Timestamp, value: &Bytes) -> Write {
+        if self.is_short(value) {
+            return Write::new(WriteKind::Put, start_ts, Some(value.clone()));
+        }
+        let value_family = self.put_value(key, start_ts, value);
+        Write { value_family, ..Write::new(WriteKind::Put, start_ts, None) }
     }
 
     /// Writes or replaces the lock of the key.
@@ -46,7 +69,8 @@ impl MvccWriter {
         start_ts: Timestamp,
         value: &[u8],
     ) -> ValueFamily {
-        let family = self.value_family;
+        let is_separate = self.version.allows(Feature::SeparateFamilies);
+        let family = if is_separate { ValueFamily::Value } else { ValueFamily::Default };
         self.batch.put(family.cf(), &key.append_ts(start_ts), value);
         family
     }

@@ -110,7 +110,7 @@ impl RandomWrites {
 
     /// Some values are empty, and some too long to be stored in a lock.
     fn value(&mut self) -> Bytes {
-        let length = [0, 3, 300][self.below(3) as usize];
+        let length = [0, 3, 300, 600][self.below(4) as usize];
         vec![b'a' + self.below(26) as u8; length].into()
     }
 }

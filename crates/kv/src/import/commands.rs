@@ -48,8 +48,8 @@ impl WriteCommand for WriteVersions {
         sizes.sum()
     }
 
-    fn decide(&self, _view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
-        Ok(Outcome { batch: kiva_txn::write_versions(self), reply: () })
+    fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
+        Ok(Outcome { batch: kiva_txn::write_versions(self, view.cluster_version), reply: () })
     }
 }
 

@@ -34,7 +34,7 @@ use crate::requests::{self};
 const FAMILIES: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
 
 fn long(text: &str) -> Bytes {
-    text.repeat(300).into()
+    text.repeat(600).into()
 }
 
 fn all(engine: &MemoryEngine, cf: Cf) -> Vec<(Bytes, Bytes)> {
@@ -654,6 +654,24 @@ fn at_cluster_version_1_nothing_is_written_to_the_separate_families() {
     write_all("new", 3);
     assert_eq!(used(), [true; 4]);
     assert_eq!(clients.get("k", 2), Some(long("old")));
+}
+
+#[test]
+fn values_of_up_to_511_bytes_are_in_their_records_from_cluster_version_5_on() {
+    let clients = Clients::new().at_version(ClusterVersion(4));
+    let value = |len| Bytes::from(vec![b'v'; len]);
+    let separate_values = || all(&clients.store.engine, Cf::Value).len();
+    clients.set("narrow", value(255), 1);
+    clients.set("old", value(256), 3);
+    assert_eq!(separate_values(), 1);
+
+    clients.store.executor.raise_cluster_version(ClusterVersion::CURRENT);
+    clients.set("wide", value(511), 5);
+    assert_eq!(separate_values(), 1);
+    clients.set("x", value(512), 7);
+    assert_eq!(separate_values(), 2);
+    let sizes = clients.scan(Order::Forward, 9, 9).into_iter().map(|(_, value)| value.len());
+    assert_eq!(Vec::from_iter(sizes), [255, 256, 511, 512]);
 }
 
 /// Stores hear of a new version one after the other, and leaders move in between.

@@ -220,7 +220,7 @@ async fn every_version_of_a_key_can_be_inspected() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
     let context = cluster.context().await;
-    for (value, start_version) in [("1".repeat(300), 10), ("2".into(), 20), ("3".into(), 30)] {
+    for (value, start_version) in [("1".repeat(600), 10), ("2".into(), 20), ("3".into(), 30)] {
         let mutation = requests::put("k", value);
         let request = requests::prewrite(&context, vec![mutation], start_version, TTL_MS);
         assert_eq!(store.kv_prewrite(request).await.unwrap().into_inner().errors, []);
@@ -235,7 +235,7 @@ async fn every_version_of_a_key_can_be_inspected() {
     let writes: Vec<_> =
         info.writes.iter().map(|write| (write.start_ts, write.commit_ts)).collect();
     assert_eq!(writes, [(20, 25), (10, 15)]);
-    assert_eq!(info.values, [MvccValue { start_ts: 10, value: "1".repeat(300).into() }]);
+    assert_eq!(info.values, [MvccValue { start_ts: 10, value: "1".repeat(600).into() }]);
 
     // Finds a key that a transaction has written.
     let mut trace = async |start_ts| {

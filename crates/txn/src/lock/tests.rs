@@ -128,7 +128,7 @@ fn invalid_records_are_refused() {
     assert!(with(0, 1).is_ok());
     assert!(with(0, 2).is_err(), "another version");
     assert!(with(1, b'R').is_err(), "another kind");
-    assert!(with(2, 0x80).is_err(), "another flag");
+    assert!(with(2, 0x80).is_err(), "the length of no value");
     assert!(with(2, 0x41).is_err(), "a short value in the value family");
 
     let delete_with_value = b"\x01D\x01\0\0\0\0\0\0\0\x01\0\0\0\x01v";
@@ -184,7 +184,7 @@ fn exclusive_locks() -> impl Strategy<Value = Lock> {
     let timestamps = || prop_oneof![Just(0), any::<u64>()].prop_map(Timestamp);
     (
         (kinds, keys(), timestamps(), any::<u64>(), any::<u64>()),
-        option::of(vec(any::<u8>(), 0..=255)),
+        option::of(vec(any::<u8>(), 0..=511)),
         (timestamps(), timestamps()),
         option::of(vec(keys(), 0..4)),
         (vec(timestamps(), 0..3), any::<u64>().prop_map(NonZeroU64::new), any::<bool>()),

@@ -17,15 +17,13 @@
 //! timestamps in the reply report the fallback.
 
 use kiva_base::error::LockKind;
-use kiva_base::{EncodedKey, Timestamp};
+use kiva_base::{ClusterVersion, EncodedKey, Timestamp};
 
 use super::{CommitMode, Mutation, MutationOp, Prewrite, PrewriteReply};
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::SHORT_VALUE_SIZE_MAX;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::reader::MvccReader;
-use crate::record::ValueFamily;
 use crate::write::Write;
 use crate::writer::MvccWriter;
 
@@ -74,9 +72,9 @@ impl<'a> AcceptedMutations<'a> {
         request: &Prewrite,
         reader: &MvccReader<'_>,
         max_ts: Timestamp,
-        value_family: ValueFamily,
+        version: ClusterVersion,
     ) -> Result<(MvccWriter, PrewriteReply), TxnError> {
-        let mut writer = MvccWriter::with_value_family(value_family);
+        let mut writer = MvccWriter::for_version(version);
         let max_read_ts =
             if flaw::has(TxnFlaw::CommitTsIgnoresMaxTs) { Timestamp::ZERO } else { max_ts };
         let lower_bound = max_read_ts.max(request.start_ts).max(request.for_update_ts).next();
@@ -161,7 +159,7 @@ impl AcceptedMutation<'_> {
                 (LockKind::Lock, None)
             }
         };
-        let short_value = value.filter(|value| value.len() <= SHORT_VALUE_SIZE_MAX);
+        let short_value = value.filter(|value| writer.is_short(value));
         let own = self.own_lock.as_ref();
         let long_value = value.filter(|_| short_value.is_none());
         // Long value of the replaced lock. If it is not deleted or overwritten, it stays without a

@@ -26,6 +26,15 @@ fn the_bytes_are_as_documented() {
     }
 }
 
+#[test]
+fn the_ninth_bit_of_a_length_is_a_flag() {
+    for (len, flags, low_byte) in [(255, 0x01, 0xFF), (256, 0x11, 0x00), (511, 0x11, 0xFF)] {
+        let record = put(Some(vec![7; len].into())).encode();
+        assert_eq!((record[2], record[11], record.len()), (flags, low_byte, 12 + len));
+        assert_eq!(Write::short_value_offset(&record), Some(12));
+    }
+}
+
 /// Covers 4A-empty-value for write records.
 #[test]
 fn an_empty_value_is_not_a_missing_one() {
@@ -56,7 +65,8 @@ fn invalid_records_are_refused() {
     assert!(decode(b"\x01P\x00").is_ok());
     assert!(decode(b"\x02P\x00").is_err(), "another version");
     assert!(decode(b"\x01S\x00").is_err(), "another kind");
-    assert!(decode(b"\x01P\x10").is_err(), "another flag");
+    assert!(decode(b"\x01P\x20").is_err(), "another flag");
+    assert!(decode(b"\x01P\x10").is_err(), "the length of no value");
     assert!(decode(b"\x01P\x09").is_err(), "a short value in the value family");
     assert!(decode(b"\x01D\x08").is_err(), "a delete with a long value");
     assert!(decode(b"\x01P\x04").is_err(), "a protected put");
@@ -72,7 +82,7 @@ fn writes() -> impl Strategy<Value = Write> {
         Just(WriteKind::Rollback),
     ];
     let flags = any::<(bool, bool)>();
-    (kinds, any::<u64>(), option::of(vec(any::<u8>(), 0..=255)), flags).prop_map(
+    (kinds, any::<u64>(), option::of(vec(any::<u8>(), 0..=511)), flags).prop_map(
         |(kind, start_ts, value, (flag, is_in_value_family))| Write {
             kind,
             start_ts: Timestamp(start_ts),

@@ -50,7 +50,7 @@ fn primary(txn: u64) -> Key {
 
 /// Returns a short value for even transactions and a long one for odd ones.
 fn value(txn: u64, key: &Key) -> Bytes {
-    let size = if txn.is_multiple_of(2) { 1 } else { 300 };
+    let size = if txn.is_multiple_of(2) { 1 } else { 600 };
     Bytes::from(format!("{txn} {}", key.escaped()).repeat(size))
 }
 

@@ -132,7 +132,7 @@ async fn raw_keys_are_as_of_the_moment_of_the_backup() {
     let (_folder, url) = folder();
     site.ctl("region split --mode raw a/2 a/3").done();
     let raw = site.client.raw();
-    for (key, size) in [("a/1", 1), ("a/2", 300), ("a/3", 1)] {
+    for (key, size) in [("a/1", 1), ("a/2", 600), ("a/3", 1)] {
         raw.put(key, vec![1; size]).await.expect("ready");
     }
     // The second region takes three seconds, in which the third one changes.

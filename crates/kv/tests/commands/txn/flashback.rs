@@ -53,7 +53,7 @@ fn is_in_progress<T>(result: Result<T, Error>) -> bool {
 #[test]
 fn a_flashback_restores_its_range_and_keeps_the_history() {
     let mut store = Store::new();
-    let long = "l".repeat(300);
+    let long = "l".repeat(600);
     set(&store, 10, &[("a", Some("1")), ("changed", Some("1")), ("deleted", Some(&long))]);
     set(&store, 20, &[("changed", Some("2")), ("kept", Some("2"))]);
     set(&store, 30, &[("a", Some("3")), ("changed", Some("3")), ("deleted", None)]);

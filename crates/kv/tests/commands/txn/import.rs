@@ -59,7 +59,7 @@ fn an_upload_is_visible_once_it_is_ingested() {
     let store = Store::new();
     import(&store, 5, [put("gone", "old")]);
     let (importer, directory) = importer(&store, u64::MAX);
-    let long = "x".repeat(300);
+    let long = "x".repeat(600);
     let pairs = [put("empty", ""), ("gone".into(), None), put("long", &long)];
     upload(&importer, 10, pairs.into_iter().chain(numbered("n", 9_000))).unwrap();
     assert_eq!(get(&store, "long", 20), Ok(None));

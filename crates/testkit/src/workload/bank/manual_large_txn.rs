@@ -24,7 +24,7 @@ const LOCK_LIFETIMES: [Duration; 3] =
 /// Pause between two parts.
 pub(super) const THINK_TIME: Range<Duration> = Duration::ZERO..Duration::from_millis(80);
 /// Widths of a balance: a short value is stored in the lock, a long one separately.
-const VALUE_WIDTHS: [usize; 2] = [1, 300];
+const VALUE_WIDTHS: [usize; 2] = [1, 600];
 
 /// Balances as a transaction sees them.
 pub(super) struct AccountBalances {
