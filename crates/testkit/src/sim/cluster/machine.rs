@@ -233,6 +233,8 @@ impl Machine {
         self.planned_crash = None;
         self.restart_at = None;
         self.dir.log_disk.crash_after(u64::from(u32::MAX));
+        // Otherwise each fetch of an entry that was just written would wait for the disk.
+        self.dir.log_disk.set_cache_cold(false);
         if let Some(process) = &mut self.process {
             process.request_delays = Probability::NEVER;
             process.has_slow_tasks = false;

@@ -77,8 +77,9 @@ impl SimCluster {
             SimPorts { clock: self.machine(host).clock.clone(), ..self.client_ports(host, number) };
         let scheduler = SimConnection::new(ports.clone(), self.scheduler.leader.cluster_id());
         let options = kiva_raftlog::Options { segment_size: self.config.segment_size };
+        let is_cold = number.is_multiple_of(4) && !self.have_faults_ended;
         let machine = self.machine(host);
-        machine.dir.log_disk.set_cache_cold(number.is_multiple_of(4));
+        machine.dir.log_disk.set_cache_cold(is_cold);
         let opened = Log::open(Arc::new(machine.dir.log_disk.clone()), options)?;
         if !opened.damage.is_empty() || !opened.unreadable.is_empty() {
             return Err("the log is damaged without a disk fault".into());
