@@ -76,6 +76,10 @@ pub enum Feature {
     TxnExtensions,
     /// Values of 256 to 511 bytes inside lock and write records.
     WideShortValues,
+    /// Format 7 of the engine: zstd, statistics of tables, and ranges that are lost to damage.
+    TableStats,
+    /// Write records that point past lock-only commits to the last change of their key.
+    LastChange,
 }
 
 impl Feature {
@@ -95,6 +99,8 @@ impl Feature {
         Self::ToolRecords,
         Self::TxnExtensions,
         Self::WideShortValues,
+        Self::TableStats,
+        Self::LastChange,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -123,6 +129,8 @@ impl Feature {
             Self::ToolRecords => (4, "tool-records"),
             Self::TxnExtensions => (5, "txn-extensions"),
             Self::WideShortValues => (5, "wide-short-values"),
+            Self::TableStats => (5, "table-stats"),
+            Self::LastChange => (5, "last-change"),
         };
         (ClusterVersion(since), name)
     }

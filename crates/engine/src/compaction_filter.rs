@@ -25,6 +25,18 @@ pub trait CompactionFilterFactory: Send + Sync {
     fn header_len(&self, _cf: Cf) -> Option<usize> {
         None
     }
+
+    /// Returns the time by which a filter created now lets pairs expire, in any unit. `None` if no
+    /// pair ever expires.
+    fn now(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the time from which the filters remove a pair, given the header of its value. Tables
+    /// record it, so that the engine can compact them without being written to.
+    fn expiry(&self, _cf: Cf, _key: &[u8], _header: &[u8]) -> Option<u64> {
+        None
+    }
 }
 
 /// Filter of one compaction. Pairs are passed in ascending order of family and key.

@@ -13,6 +13,8 @@
 //! - A crash leaves a prefix of the batches that includes at least those written before the last
 //!   [`Engine::flush`] that returned.
 //! - A snapshot never changes, and sees whole batches only.
+//! - A read never passes over damage: it fails until the [lost range](Engine::lost_ranges) is
+//!   deleted or replaced.
 //! - A failed write or flush is final: the engine is poisoned and rejects all further writes.
 //!
 //! ```
@@ -53,7 +55,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_base::KeyRange;
+use kiva_base::{ClusterVersion, KeyRange};
 
 pub use batch::{BatchStats, HEADROOM, Op, WriteBatch, ops_of};
 pub use cf::Cf;
@@ -89,9 +91,27 @@ pub trait Engine: Send + Sync {
         Ok(0)
     }
 
-    /// Switches to the newest format, durably. Older binaries cannot open the directory afterwards.
-    fn upgrade_format(&self) -> Result<(), EngineError> {
+    /// Merges the first part of a range into the last level, which drops its dead data and passes
+    /// the rest to the compaction filter. Returns the range that remains. Leaves out the memtables,
+    /// and needs the space of a few tables. Slow: call it on a background thread.
+    fn compact_range(&self, _cf: Cf, _range: &KeyRange) -> Result<Option<KeyRange>, EngineError> {
+        Ok(None)
+    }
+
+    /// Returns the ranges that cannot be read because of damaged files. Costs next to nothing.
+    fn lost_ranges(&self) -> Vec<LostRange> {
+        Vec::new()
+    }
+
+    /// Switches to the newest format that a cluster version allows, durably. Older binaries cannot
+    /// open the directory afterwards.
+    fn upgrade_format_for(&self, _version: ClusterVersion) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Switches to the newest format of this binary.
+    fn upgrade_format(&self) -> Result<(), EngineError> {
+        self.upgrade_format_for(ClusterVersion::CURRENT)
     }
 
     /// Starts an ingestion, which has no effect until it is committed.
@@ -156,11 +176,47 @@ pub trait Iter: Send {
         Ok(self.next()?.map(|(key, value)| (key, value.len())))
     }
 
+    /// Like [`Self::next`], without the pairs that a filter calls dead. Saves reading their values,
+    /// and tells the engine where a compaction would speed up scans.
+    fn next_live(
+        &mut self,
+        filter: ValueFilter<'_>,
+    ) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        while let Some((key, value)) = self.next()? {
+            if !(filter.is_dead)(&value) {
+                return Ok(Some((key, value)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Skips the pairs below `target` in a forward iteration, for less than a new iterator costs.
     /// Never moves back. Returns false, and stays where it is, if it has no such shortcut.
     fn seek(&mut self, _target: &[u8]) -> Result<bool, EngineError> {
         Ok(false)
     }
+}
+
+/// Choice among the pairs of an iteration by the first bytes of their values.
+#[derive(Clone, Copy)]
+pub struct ValueFilter<'a> {
+    /// Number of bytes that decide.
+    pub header_len: usize,
+    /// Returns true for the start of a value that the compaction filter would remove.
+    pub is_dead: &'a dyn Fn(&[u8]) -> bool,
+    /// True if a returned value may end after those bytes.
+    pub is_header_enough: bool,
+}
+
+/// Keys of which a damaged file may have had the newest entries.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LostRange {
+    /// Family of the keys.
+    pub cf: Cf,
+    /// The keys.
+    pub range: KeyRange,
+    /// The damaged file, which may have been deleted since.
+    pub path: PathBuf,
 }
 
 /// State of an engine with regard to writes.
@@ -229,4 +285,17 @@ pub enum EngineError {
     /// The bytes are not a batch, or the items of an ingestion do not ascend.
     #[error("malformed batch: {0}")]
     Malformed(&'static str),
+}
+
+impl EngineError {
+    /// Returns true if stored data is unreadable: by its checksum, or because the disk says so.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } => true,
+            Self::Io { action: "read", source, .. } => {
+                source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+            }
+            _ => false,
+        }
+    }
 }

@@ -209,3 +209,67 @@ pub const TABLE_BYTES_FULL_CHECK: u64 = 1024 * 1024;
 
 /// Most bytes of such files that are verified, the newest first: a fraction of a second.
 pub const STARTUP_CHECK_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Level of zstd. Higher ones gain little on a block, and cost a multiple.
+pub const ZSTD_LEVEL: i32 = 3;
+
+/// Times at which a table records how much of it has expired. Each misses less than 1/32 of that.
+pub const EXPIRY_STEPS: usize = 32;
+
+/// Share of dead data that an idle engine keeps: with the error of the estimates, its files have
+/// less than 1.5 times the live data.
+pub const DEAD_SHARE_IDLE: f64 = 0.27;
+
+/// The same under load, where regular compactions are about to drop much of it anyway.
+pub const DEAD_SHARE_BUSY: f64 = 0.42;
+
+const _: () = assert!(GARBAGE_SHARE_TARGET < DEAD_SHARE_IDLE && DEAD_SHARE_IDLE < DEAD_SHARE_BUSY);
+
+/// Share of expired data from which a table is rewritten in any case.
+pub const EXPIRED_SHARE_CHEAP: f64 = 0.75;
+
+/// Share of dead data from which a table is rewritten when space is reclaimed on request.
+pub const DEAD_SHARE_RECLAIM: f64 = 0.2;
+
+/// Interval at which an engine looks for dead data, and scrubs.
+pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An engine is idle while it takes longer than this to fill 1/16 of a memtable.
+pub const IDLE_DELAY: Duration = Duration::from_secs(5);
+
+/// That part of a memtable.
+pub const IDLE_MEMTABLE_SHARE: u64 = 16;
+
+/// Interval at which an idle engine flushes, because a few deletes may hide much data.
+pub const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Least dead entries in a stretch of keys that a scan reports.
+pub const DEAD_STRETCH_MIN: u64 = 128;
+
+/// Such a stretch has at least this many dead entries for each live one.
+pub const DEAD_STRETCH_DENSITY: u64 = 4;
+
+/// Stretches whose cost is tracked. The cheapest one makes room for another.
+pub const DEAD_STRETCHES_MAX: usize = 64;
+
+/// Steps of scans over dead entries that take several times as long as a small flush or compaction,
+/// and so justify one.
+pub const DEAD_STEPS_MAX: u64 = 256 * 1024;
+
+/// Bytes of a memtable whose early flush costs as much as one more of those steps.
+pub const FLUSH_BYTES_PER_DEAD_STEP: u64 = 4;
+
+/// Default time in which the scrub reads all data once.
+pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Bytes that the scrub reads at once, unless the tree has fewer.
+pub const SCRUB_STEP_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Most bytes that the scrub reads in one [`MAINTENANCE_INTERVAL`].
+pub const SCRUB_STEP_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// Lost ranges that one table may cause. More are joined with the keys between them.
+pub const LOST_RANGES_PER_TABLE_MAX: usize = 32;
+
+/// Delay before a repair is retried that has failed, or met a running compaction.
+pub const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(200);

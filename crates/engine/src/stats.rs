@@ -17,6 +17,11 @@ pub struct EngineStats {
     pub blob_bytes: u64,
     /// Bytes in files that no table refers to.
     pub garbage_bytes: u64,
+    /// Bytes of tombstones, and of the entries that newer ones hide. Under load only a part of them
+    /// is counted.
+    pub hidden_bytes: u64,
+    /// Bytes of expired pairs.
+    pub expired_bytes: u64,
     /// Compaction debt: bytes by which the levels exceed their targets.
     pub debt_bytes: u64,
     /// Bytes of all memtables.
@@ -43,6 +48,23 @@ pub struct EngineStats {
     pub cache_misses: u64,
     /// Data blocks that gets and scans have searched, cached or not.
     pub data_blocks_read: u64,
+    /// Bytes that the scrub has verified.
+    pub scrubbed_bytes: u64,
+    /// Number of files in which damage was found.
+    pub damaged_files: u64,
+}
+
+impl EngineStats {
+    /// Returns the bytes of the files that no read can return any more.
+    pub fn dead_bytes(&self) -> u64 {
+        // An entry can be both hidden and expired.
+        (self.garbage_bytes + self.hidden_bytes + self.expired_bytes).min(self.file_bytes)
+    }
+
+    /// Returns the other bytes of the files.
+    pub fn live_bytes(&self) -> u64 {
+        self.file_bytes - self.dead_bytes()
+    }
 }
 
 /// Size of a level.

@@ -14,7 +14,8 @@
 //! | `read` | snapshots, cursors and their merge |
 //! | `write` | memtables, flushes and ingestions |
 //! | `compaction` | choice and execution of compactions, garbage collection of files |
-//! | `background` | threads, pacing and write stalls |
+//! | `damage` | quarantine of damaged files, the scrub, and salvage |
+//! | `background` | threads, pacing, write stalls, and maintenance |
 //! | `recovery` | opening |
 //!
 //! **Failures are final.** A write or flush that failed may have happened or not, so all further
@@ -22,6 +23,7 @@
 
 mod background;
 mod compaction;
+mod damage;
 mod error;
 mod files;
 mod format;
@@ -39,21 +41,24 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use kiva_base::{IgnorePoison, KeyRange};
+use kiva_base::{ClusterVersion, Feature, IgnorePoison, KeyRange};
 
 use self::background::runtime;
 pub use self::background::stepped::TreeStep;
+pub use self::compaction::dead_data::EngineLoad;
+use self::compaction::dead_data::hidden_and_expired;
 use self::compaction::picker::CompactionBacklog;
+use self::damage::scrub::Scrub;
 use self::error::{Result, io_error};
 pub use self::files::output::RegionEnds;
 use self::files::purge;
 use self::files::{FileStore, TABLES_DIR};
 use self::format::manifest::ManifestWriter;
-pub use self::options::Options;
+pub use self::options::{Compression, Options};
 use self::read::snapshot::TreeSnapshot;
 use self::read::super_version::{CurrentView, SuperVersion};
-use self::recovery::integrity;
 pub use self::recovery::integrity::mirror;
+use self::recovery::{Tolerance, integrity};
 use self::span::KeySpan;
 use self::version::version_set::VersionSet;
 use self::version::{L0, TreeFormat, TreeVersion, VersionBuilder};
@@ -61,7 +66,9 @@ use self::version::{approximate_size, excise};
 use self::write::ingest;
 use self::write::memtable::Memtable;
 use crate::stats::EngineStats;
-use crate::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
+use crate::{
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Size, WriteBatch,
+};
 
 /// Position of an operation in the order of all writes.
 pub(crate) type SeqNo = u64;
@@ -94,6 +101,8 @@ pub(crate) struct Shared {
     compactions: AtomicU64,
     /// The generation in which sparse tables were last searched.
     reclaimed_generation: AtomicU64,
+    scrub: Mutex<Scrub>,
+    scrubbed_bytes: AtomicU64,
     /// The first failure of a write or flush.
     poison: OnceLock<String>,
 }
@@ -105,20 +114,32 @@ impl TreeEngine {
     /// Damage, a foreign file, or a directory in use is an error that names the file and changes
     /// nothing.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let mut engine = Self::open_without_threads(path.as_ref(), options, false)?;
+        let tolerance = Tolerance::of(&options);
+        let mut engine = Self::open_without_threads(path.as_ref(), options, false, tolerance)?;
         let started = engine.threads.start(&engine.shared);
         started.map_err(|error| io_error("start the threads of", engine.path(), error))?;
         Ok(engine)
     }
 
-    fn open_without_threads(path: &Path, options: Options, is_stepped: bool) -> Result<Self> {
+    fn open_without_threads(
+        path: &Path,
+        options: Options,
+        is_stepped: bool,
+        tolerance: Tolerance,
+    ) -> Result<Self> {
         let path = path.to_owned();
-        let (found, directory_lock) = integrity::check(&path)?;
+        let (found, directory_lock) = integrity::check(&path, tolerance)?;
         let store =
             FileStore::new(path.join(integrity::TREE_DIR), options, directory_lock, is_stepped);
         let (version, number, marked) = match found {
             Some(found) => {
-                let version = found.tables.open(&store)?;
+                let mut version = found.tables.open(&store)?;
+                if version.format != TreeFormat::Legacy {
+                    version.format = version.format.max(found.format);
+                }
+                for error in &found.damage {
+                    store.reports.on_error(error);
+                }
                 recovery::remove_unlisted(&store, &version, &found.manifest.path)?;
                 (version, found.manifest.number, Some(found.format))
             }
@@ -128,8 +149,7 @@ impl TreeEngine {
         match marked {
             None => shared.create()?,
             // An upgrade may have been interrupted.
-            Some(TreeFormat::Current) => shared.upgrade_format()?,
-            Some(TreeFormat::Legacy) => {}
+            Some(format) => shared.upgrade_format(format)?,
         }
         shared.announce(&shared.versions.lock().ignore_poison(), 0);
         Ok(Self { shared, threads: Default::default() })
@@ -192,6 +212,8 @@ impl Shared {
             region_ends: OnceLock::new(),
             compactions: AtomicU64::new(0),
             reclaimed_generation: AtomicU64::new(0),
+            scrub: Mutex::default(),
+            scrubbed_bytes: AtomicU64::new(0),
             poison: OnceLock::new(),
         }
     }
@@ -205,25 +227,20 @@ impl Shared {
         integrity::write_marker(&self.path, TreeFormat::Legacy)
     }
 
-    /// Gives each family its own levels, in a new manifest. No table is rewritten.
-    fn upgrade_format(&self) -> Result<()> {
-        if self.views.current().version.format == TreeFormat::Current {
+    /// Switches to a later format. No table is rewritten.
+    fn upgrade_format(&self, format: TreeFormat) -> Result<()> {
+        if self.views.current().version.format >= format {
             return Ok(());
         }
         let _exclusive = (self.flush_lock.lock().ignore_poison(), self.stop_compactions());
         let mut versions = self.versions.lock().ignore_poison();
-        let mut next = VersionBuilder::new(&TreeVersion::new(TreeFormat::Current));
-        let families = Cf::ALL.map(|cf| KeySpan::of(cf, &KeyRange::ALL));
-        for (height, table) in versions.current.tables() {
-            next.edit.removed.push((height, table.clone()));
-            // A legacy table may have several families. Each gets a table with its part of the
-            // file.
-            for part in families.iter().filter_map(|family| excise::narrow(table, family)) {
-                next.insert(height, part);
-            }
-        }
+        let next = match versions.current.format {
+            current if current >= format => return Ok(()),
+            TreeFormat::Legacy => with_levels_per_family(&versions.current, format),
+            _ => VersionBuilder::new(&TreeVersion { format, ..(*versions.current).clone() }),
+        };
         // First, so that an older binary says that the data is newer instead of damaged.
-        integrity::write_marker(&self.path, TreeFormat::Current)?;
+        integrity::write_marker(&self.path, format)?;
         self.commit(&mut versions, next, 0)
     }
 
@@ -282,6 +299,36 @@ impl Shared {
         self.background.on_version(stats, backlog, flushed_bytes);
     }
 
+    fn stats(&self) -> EngineStats {
+        let store = &self.store;
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let [hidden_bytes, expired_bytes] =
+            hidden_and_expired(&self.views.current().version, store.options.now());
+        EngineStats {
+            hidden_bytes,
+            expired_bytes,
+            written_bytes: store.written.each_ref().map(read),
+            compactions: read(&self.compactions),
+            flush_trigger_bytes: store.options.memtable_bytes,
+            cache_bytes: store.cache.weight() + store.legacy_cache.reserved(0),
+            cache_hits: store.reads.iter().map(|it| read(&it.cache_hits)).sum(),
+            cache_misses: store.reads.iter().map(|it| read(&it.cache_misses)).sum(),
+            data_blocks_read: store.reads.iter().map(|it| read(&it.data_blocks)).sum(),
+            scrubbed_bytes: read(&self.scrubbed_bytes),
+            damaged_files: store.reports.damaged_total(),
+            ..self.background.stats()
+        }
+    }
+
+    /// Fails once the engine closes. It waits for its threads, and loses nothing if their work is
+    /// left undone.
+    fn check_open(&self) -> Result<()> {
+        if self.background.is_closed() {
+            return Err(io_error("compact", &self.path, std::io::ErrorKind::Interrupted.into()));
+        }
+        Ok(())
+    }
+
     fn check_poison(&self) -> Result<()> {
         match self.poison.get() {
             Some(reason) => Err(EngineError::Poisoned { reason: reason.clone() }),
@@ -303,6 +350,20 @@ impl Shared {
         self.background.close();
         self.writers.abort();
     }
+}
+
+/// Returns the edit that gives each family of a legacy tree its own levels.
+fn with_levels_per_family(legacy: &TreeVersion, format: TreeFormat) -> VersionBuilder {
+    let mut next = VersionBuilder::new(&TreeVersion::new(format));
+    let families = Cf::ALL.map(|cf| KeySpan::of(cf, &KeyRange::ALL));
+    for (height, table) in legacy.tables() {
+        next.edit.removed.push((height, table.clone()));
+        // A legacy table may have several families. Each gets a table with its part of the file.
+        for part in families.iter().filter_map(|family| excise::narrow(table, family)) {
+            next.insert(height, part);
+        }
+    }
+    next
 }
 
 impl Engine for TreeEngine {
@@ -330,8 +391,23 @@ impl Engine for TreeEngine {
         Box::new(ingest::TreeIngestion::new(&self.shared))
     }
 
-    fn upgrade_format(&self) -> Result<()> {
-        self.shared.upgrade_format()
+    fn compact_range(&self, cf: Cf, range: &KeyRange) -> Result<Option<KeyRange>> {
+        let rest = self.shared.compact_on_request(&KeySpan::of(cf, range))?;
+        Ok(rest.and_then(|span| span.to_range()).map(|(_, range)| range))
+    }
+
+    fn lost_ranges(&self) -> Vec<LostRange> {
+        self.shared.describe_lost(&self.shared.views.current().version)
+    }
+
+    fn upgrade_format_for(&self, version: ClusterVersion) -> Result<()> {
+        self.shared.upgrade_format(if version.allows(Feature::TableStats) {
+            TreeFormat::Current
+        } else if version.allows(Feature::ValueSeparation) {
+            TreeFormat::Separated
+        } else {
+            TreeFormat::Legacy
+        })
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
@@ -355,18 +431,7 @@ impl Engine for TreeEngine {
     }
 
     fn stats(&self) -> EngineStats {
-        let Shared { store, background, compactions, .. } = &*self.shared;
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        EngineStats {
-            written_bytes: store.written.each_ref().map(read),
-            compactions: read(compactions),
-            flush_trigger_bytes: store.options.memtable_bytes,
-            cache_bytes: store.cache.weight() + store.legacy_cache.reserved(0),
-            cache_hits: store.reads.iter().map(|it| read(&it.cache_hits)).sum(),
-            cache_misses: store.reads.iter().map(|it| read(&it.cache_misses)).sum(),
-            data_blocks_read: store.reads.iter().map(|it| read(&it.data_blocks)).sum(),
-            ..background.stats()
-        }
+        self.shared.stats()
     }
 }
 
@@ -374,6 +439,7 @@ impl Drop for TreeEngine {
     fn drop(&mut self) {
         self.shared.background.close();
         self.shared.purge.close();
+        self.shared.store.reports.close();
         self.threads.join();
         // The error has been logged, and there is no caller to return it to.
         let _ = self.shared.flush();

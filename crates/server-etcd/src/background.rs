@@ -5,18 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, join4};
+use kiva_base::{ClusterVersion, KeyRange};
 use kiva_control::limits::ETCD_LEADERLESS_MAX;
 use kiva_control::member::EtcdUpkeep;
-use kiva_engine::{Engine, EngineError};
+use kiva_engine::{Cf, Engine, EngineError};
 use kiva_etcd::limits::TICK;
 use kiva_server_rpc::runtime::blocking;
 use kiva_server_transport::replicas::LOG_FOLDER;
 use tokio::time::sleep;
 
 use crate::host::{EtcdGroup, EtcdHost};
-use crate::limits::{
-    ETCD_FULL_COMPACTION_BYTES_MAX, ETCD_FULL_COMPACTION_RESERVE, ETCD_RECLAIM_BYTES_MIN,
-};
+use crate::limits::ETCD_RECLAIM_BYTES_MIN;
 
 /// Runs until it is dropped.
 pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
@@ -44,17 +43,28 @@ async fn follow(host: &EtcdHost, group: &EtcdGroup) {
 
 impl EtcdGroup {
     /// Frees the disk space of deleted data now, instead of in the course of later writes.
-    pub(crate) async fn reclaim_space(&self) -> Result<(), EngineError> {
-        let size = self.member.local_view().map_or(i64::MAX, |view| view.state.size);
-        // A full compaction holds up all others, and must not run out of space.
-        let is_small = size <= ETCD_FULL_COMPACTION_BYTES_MAX
-            && self.free_bytes() > 2 * size.unsigned_abs() + ETCD_FULL_COMPACTION_RESERVE;
+    async fn reclaim_space(&self) -> Result<(), EngineError> {
         let engine = self.engine.clone();
         blocking(move || {
             while engine.reclaim_space()? > 0 {}
-            if is_small { engine.compact() } else { Ok(()) }
+            Ok(())
         })
         .await
+    }
+
+    /// Drops all deleted data, in slices that need little free space.
+    pub(crate) async fn defragment(&self) -> Result<(), EngineError> {
+        // Its first step flushes, and makes room on a full disk.
+        self.reclaim_space().await?;
+        for cf in Cf::ALL {
+            let mut rest = Some(KeyRange::ALL);
+            while let Some(range) = rest {
+                let engine = self.engine.clone();
+                rest = blocking(move || engine.compact_range(cf, &range)).await?;
+            }
+        }
+        // The compactions have turned separated values into garbage of blob files.
+        self.reclaim_space().await
     }
 
     /// Returns the quota, or else the size at which data of `size` bytes would fill the disk.
@@ -73,15 +83,23 @@ fn free_bytes_at(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
 }
 
-/// Switches the engine to its new format, and allows large values, at their cluster version.
+/// Switches the engine to each new format, and allows large values, at their cluster version.
 async fn upgrade_format(group: &EtcdGroup) {
-    while !group.place.allows_new_format() {
-        sleep(TICK).await;
-    }
-    group.member.allow_large_values();
-    let engine = group.engine.clone();
-    if let Err(error) = blocking(move || engine.upgrade_format()).await {
-        tracing::warn!(%error, "etcd's data keeps its old format until the next start");
+    let mut reached = ClusterVersion::OLDEST;
+    while reached < ClusterVersion::CURRENT {
+        let version = group.place.cluster_version();
+        if version <= reached {
+            sleep(TICK).await;
+            continue;
+        }
+        reached = version;
+        if group.place.allows_new_format() {
+            group.member.allow_large_values();
+        }
+        let engine = group.engine.clone();
+        if let Err(error) = blocking(move || engine.upgrade_format_for(version)).await {
+            tracing::warn!(%error, "etcd's data keeps its old format until the next start");
+        }
     }
 }
 
@@ -103,8 +121,8 @@ async fn track_leader(host: &EtcdHost, group: &EtcdGroup) {
     }
 }
 
-/// Reports the free space, and reclaims some whenever the data has shrunk by a third: the engine
-/// compacts only as it is written to.
+/// Reports the free space, and reclaims some whenever the data has shrunk by a third: a busy
+/// engine would take longer to notice.
 async fn reclaim_space(group: &EtcdGroup) {
     let mut peak = 0;
     loop {

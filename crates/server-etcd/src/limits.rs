@@ -20,12 +20,6 @@ pub const ETCD_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Decrease of etcd's data in bytes below which no space is reclaimed ahead of time.
 pub const ETCD_RECLAIM_BYTES_MIN: i64 = 16 * 1024 * 1024;
 
-/// Most bytes of etcd's data that are rewritten to reclaim space: a matter of seconds.
-pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
-
-/// Disk space that such a rewrite leaves to the log and to flushes.
-pub const ETCD_FULL_COMPACTION_RESERVE: u64 = 6 << 30;
-
 /// Most requests that wait for a password check: one for each connection that a process serves by
 /// default, and minutes of work at the default cost.
 pub const PASSWORD_QUEUE_MAX: usize = 8 * 1024;

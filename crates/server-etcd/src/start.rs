@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use kiva_base::{Clock, ClusterId, Feature};
+use kiva_base::{Clock, ClusterId, ClusterVersion, Feature};
 use kiva_control::member::MemberGroups;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_engine::{Engine, WriteBatch};
@@ -259,11 +259,16 @@ impl RunningEtcd {
 }
 
 impl EtcdPlace {
-    /// Returns true if the member's directory has a cluster version with the engine's new format.
-    pub(crate) fn allows_new_format(&self) -> bool {
+    /// Returns the cluster version of the member's directory.
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
         let saved =
             kiva_raftstore::meta::load_cluster_version(&*self.scheduler.engine().snapshot());
-        saved.is_ok_and(|version| version.allows(Feature::ValueSeparation))
+        saved.unwrap_or(ClusterVersion::OLDEST)
+    }
+
+    /// Returns true if that version has the engine's format with separated values.
+    pub(crate) fn allows_new_format(&self) -> bool {
+        self.cluster_version().allows(Feature::ValueSeparation)
     }
 
     fn open(
@@ -330,9 +335,7 @@ impl EtcdPlace {
             ..Default::default()
         };
         let engine = TreeEngine::open(&path, options)?;
-        if self.allows_new_format() {
-            engine.upgrade_format()?;
-        }
+        engine.upgrade_format_for(self.cluster_version())?;
         if load_ident(&*engine.snapshot())?.is_some() {
             return Ok(Arc::new(engine));
         }

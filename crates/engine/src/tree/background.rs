@@ -7,6 +7,7 @@
 //! 2. The engine reports [`Health::Slowdown`](crate::Health::Slowdown), and applying pauses.
 //! 3. Flushes, and then writes, block.
 
+mod maintenance;
 pub(crate) mod runtime;
 pub(crate) mod stepped;
 
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use kiva_base::IgnorePoison;
 
+use super::compaction::CompactionOutcome;
 use super::compaction::picker::CompactionBacklog;
 use crate::limits::{
     COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, PACING_THREADS_MIN,
@@ -48,6 +50,8 @@ struct State {
     /// The last generation in which a thread has found nothing to do.
     idle_generation: u64,
     busy_threads: usize,
+    /// Bytes of all memtables that have been sealed.
+    sealed_total: u64,
     backlog: CompactionBacklog,
     /// Moving average of the urgency, with the time of its last update.
     mean_urgency: Option<(f64, Instant)>,
@@ -77,7 +81,15 @@ impl Background {
 
     pub(super) fn on_sealed(&self, bytes: u64) {
         self.set_active_bytes(0);
-        self.update(|_| _ = self.sealed_bytes.fetch_add(bytes, Ordering::Relaxed));
+        self.update(|state| {
+            state.sealed_total += bytes;
+            self.sealed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        });
+    }
+
+    /// Returns the bytes of all memtables so far.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.state.lock().ignore_poison().sealed_total + self.active_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn request_flush(&self) {
@@ -188,19 +200,30 @@ impl Background {
     }
 
     /// Ends a compaction, or the search for one in this generation.
-    pub(super) fn end_compaction(&self, generation: u64, is_out_of_space: bool) {
+    pub(super) fn end_compaction(&self, generation: u64, outcome: CompactionOutcome) {
         self.update(|state| {
             state.busy_threads -= 1;
             // A compaction that was committed has begun a later generation, so the search goes on.
             // Otherwise the threads sleep until the next version.
             state.idle_generation = state.idle_generation.max(generation);
-            state.is_out_of_space = is_out_of_space;
+            state.is_out_of_space = outcome == CompactionOutcome::OutOfSpace;
         });
-        if is_out_of_space {
+        if outcome != CompactionOutcome::Done {
             // Freed space sends no signal.
             self.sleep_while(COMPACTION_RETRY_DELAY, |state| state.generation == generation);
             self.state.lock().ignore_poison().idle_generation = 0;
         }
+    }
+
+    /// Counts the caller among the threads that compact, and share their pace.
+    fn begin_maintenance(&self) -> MaintenanceGuard<'_> {
+        self.state.lock().ignore_poison().busy_threads += 1;
+        MaintenanceGuard(self)
+    }
+
+    /// Starts a search for compactions, which may have waited for a job that has failed.
+    fn wake_compactions(&self) {
+        self.update(|state| state.idle_generation = 0);
     }
 
     /// Waits until no compaction is running or possible.
@@ -267,6 +290,20 @@ pub(super) struct UnpacedGuard<'a>(&'a AtomicUsize);
 impl Drop for UnpacedGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Guard of [`Background::begin_maintenance`].
+struct MaintenanceGuard<'a>(&'a Background);
+
+impl Drop for MaintenanceGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock().ignore_poison();
+        state.busy_threads -= 1;
+        // Otherwise an idle engine would wake all its threads every second.
+        if self.0.unpaced.load(Ordering::Relaxed) > 0 {
+            self.0.changed.notify_all();
+        }
     }
 }
 

@@ -1,8 +1,11 @@
 //! Compactions: what they consist of, and their course from the pick to the commit.
 
+pub(crate) mod dead_data;
 mod gc;
+pub(crate) mod measure;
 mod merge;
 pub(crate) mod picker;
+pub(crate) mod range;
 mod reclaim;
 
 use std::collections::BTreeSet;
@@ -17,7 +20,9 @@ use super::error::{Result, is_out_of_space};
 use super::format::table::{Sstable, TableTotals};
 use super::span::KeySpan;
 use super::version::run::SortedRun;
+use super::version::version_set::VersionSet;
 use super::version::{Height, TreeVersion};
+use crate::EngineError;
 use crate::limits::{BLOB_REFERENCES_KEPT, BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
 
 /// Replacement of some tables by one run.
@@ -28,8 +33,10 @@ pub(crate) struct Compaction {
     /// Tables by run, the highest first.
     pub(crate) inputs: Vec<(Height, Arc<SortedRun>)>,
     pub(crate) output: Height,
-    /// Bounds of all inputs.
+    /// Bounds of all inputs. Tables that reach beyond them keep that part.
     pub(crate) span: KeySpan,
+    /// Ascending spans of the inputs that cannot be read, and are dropped.
+    pub(crate) unreadable: Vec<KeySpan>,
     /// Blob files whose values are copied to new ones.
     pub(crate) relocated: BTreeSet<u64>,
 }
@@ -51,6 +58,8 @@ pub(crate) enum CompactionOutcome {
     Done,
     /// One is due and does not fit on the disk.
     OutOfSpace,
+    /// One waits for another, or for the repair of a damaged file.
+    Blocked,
 }
 
 impl Compaction {
@@ -72,7 +81,21 @@ impl Compaction {
         }
         let version = version.clone();
         let span = span_of(&inputs);
-        Self { kind: CompactionKind::Merge, version, inputs, output, span, relocated }
+        let unreadable = Vec::new();
+        Self { kind: CompactionKind::Merge, version, inputs, output, span, unreadable, relocated }
+    }
+
+    /// Creates the copy of a table that does without a damaged file, and without these spans.
+    pub(crate) fn repair(
+        version: &Arc<TreeVersion>,
+        (height, table): (Height, &Arc<Sstable>),
+        file: u64,
+        unreadable: Vec<KeySpan>,
+    ) -> Self {
+        // No rewrite, which would read the runs above. They may be damaged too.
+        let mut job = Self::merge(version, vec![run_of(height, table)], height);
+        job.relocated = BTreeSet::from([file]);
+        Self { unreadable, ..job }
     }
 
     fn rewrite(version: &Arc<TreeVersion>, height: Height, table: &Arc<Sstable>) -> Self {
@@ -150,16 +173,57 @@ impl Shared {
         match result {
             Ok(true) => Ok(CompactionOutcome::Done),
             Ok(false) => Ok(CompactionOutcome::OutOfSpace),
-            // Closing aborts a compaction with an error.
-            Err(_) if self.background.is_closed() => Ok(CompactionOutcome::Done),
-            // Another writer has taken the space. That is no reason to poison the engine: the
-            // inputs are intact, and dropping the outputs has deleted them.
-            Err(error) if is_out_of_space(&error) => {
-                tracing::warn!(%error, "not enough disk space to compact tables");
-                Ok(CompactionOutcome::OutOfSpace)
-            }
-            Err(error) => Err(self.fail(error)),
+            Err(error) => self.on_background_error(error),
         }
+    }
+
+    /// Handles the failure of work that no caller waits for. Poisons the engine, unless the work
+    /// can be repeated: the inputs are intact, and dropping the outputs has deleted them.
+    pub(crate) fn on_background_error(&self, error: EngineError) -> Result<CompactionOutcome> {
+        // Closing aborts a compaction with an error.
+        if self.background.is_closed() && self.check_poison().is_ok() {
+            Ok(CompactionOutcome::Done)
+        } else if is_out_of_space(&error) {
+            // Another writer has taken the space.
+            tracing::warn!(%error, "not enough disk space to compact tables");
+            self.check_poison().map(|()| CompactionOutcome::OutOfSpace)
+        } else if error.is_damage() && self.quarantines_damage() {
+            self.store.reports.on_error(&error);
+            Ok(CompactionOutcome::Blocked)
+        } else {
+            Err(self.fail(error))
+        }
+    }
+
+    /// Runs the compaction that `pick` finds in the current version, beside the running ones.
+    fn run_if_free(
+        &self,
+        pick: impl FnOnce(&Arc<TreeVersion>) -> Option<Compaction>,
+    ) -> Result<CompactionOutcome> {
+        let _concurrent = self.compaction_lock.read().ignore_poison();
+        let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
+        let mut versions = self.versions.lock().ignore_poison();
+        let Some(job) = pick(&versions.current) else { return Ok(CompactionOutcome::Done) };
+        if !versions.is_free(&job) {
+            return Ok(CompactionOutcome::Blocked);
+        } else if !CompactionPicker::new(&versions, &self.store.options, space).fits(&job) {
+            return Ok(CompactionOutcome::OutOfSpace);
+        }
+        let job = versions.start(job);
+        drop(versions);
+        self.run_compaction(job).map(|()| CompactionOutcome::Done)
+    }
+
+    /// Picks and runs a compaction while no other one runs. Returns false if there is none.
+    pub(crate) fn run_alone(
+        &self,
+        pick: impl FnOnce(&VersionSet) -> Option<Compaction>,
+    ) -> Result<bool> {
+        let _exclusive = self.stop_compactions();
+        let mut versions = self.versions.lock().ignore_poison();
+        let Some(job) = pick(&versions).map(|job| versions.start(job)) else { return Ok(false) };
+        drop(versions);
+        self.run_compaction(job).map(|()| true)
     }
 
     /// Merges each family into its last level, and copies all separated values.
@@ -196,6 +260,13 @@ impl Shared {
         let excised = versions.end(&job);
         let next = versions.replace(&job, outputs?, &excised);
         self.commit(&mut versions, next, 0)?;
+        if job.kind == CompactionKind::Rewrite {
+            // It has dropped what they hid.
+            let [above, _] = versions.current.around(job.output, &job.span);
+            for table in above {
+                table.stats.set_hidden_bytes(None);
+            }
+        }
         self.compactions.fetch_add(1, Ordering::Relaxed);
         // The next compaction may need the space. The job would keep the files of its inputs.
         drop((versions, job));

@@ -6,6 +6,7 @@ pub(crate) mod os;
 pub(crate) mod output;
 pub(crate) mod purge;
 pub(crate) mod reader;
+pub(crate) mod reports;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,12 +17,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use xxhash_rust::xxh3::Xxh3;
 
 use self::cache::BlockCache;
-use super::Options;
+use self::reports::ReadReports;
 use super::error::{Result, io_error};
 use super::format::frame::{FrameEncoder, FrameHandle};
 use super::format::legacy::{DescriptorCache, LegacyCache, LegacyTable};
 use super::sharded::Sharded;
 use super::span::KeySpan;
+use super::{Compression, Options};
 use crate::limits::WRITE_BUFFER_BYTES;
 use crate::stats::WriteJob;
 
@@ -38,6 +40,7 @@ pub(crate) struct FileStore {
     pub(crate) reserved_cache: AtomicU64,
     pub(crate) descriptors: DescriptorCache,
     pub(crate) reads: Sharded<ReadCounters>,
+    pub(crate) reports: ReadReports,
     /// Bytes written, by [`WriteJob`].
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
@@ -72,6 +75,7 @@ impl FileStore {
             reserved_cache: AtomicU64::new(0),
             descriptors: DescriptorCache::new(options.open_files),
             reads: Sharded::new(ReadCounters::default),
+            reports: ReadReports::default(),
             written: Default::default(),
             // The page cache is not reproducible.
             is_in_memory: is_stepped || os::is_in_memory(&lock),
@@ -197,11 +201,16 @@ pub(crate) struct FrameWriter {
 }
 
 impl FrameWriter {
-    pub(crate) fn create(store: &Arc<FileStore>, job: WriteJob) -> Result<Self> {
+    pub(crate) fn create(
+        store: &Arc<FileStore>,
+        job: WriteJob,
+        compression: Compression,
+    ) -> Result<Self> {
         let guard = FileGuard::new(store);
         let path = guard.path();
         let file = store.io("create", &path, || File::create_new(&path))?;
-        let (encoder, checksum, buffer) = Default::default();
+        let encoder = FrameEncoder::new(compression);
+        let (checksum, buffer) = Default::default();
         Ok(Self { file, guard, job, encoder, checksum, buffer, written: 0, synced: 0 })
     }
 

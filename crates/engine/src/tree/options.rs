@@ -3,12 +3,25 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::CompactionFilterFactory;
-use crate::limits::{BLOB_SIZE_MIN, BYTES_PER_SYNC, MEMTABLE_BYTES, TABLE_BYTES_TARGET};
+use crate::limits::{
+    BLOB_SIZE_MIN, BYTES_PER_SYNC, MEMTABLE_BYTES, SCRUB_INTERVAL, TABLE_BYTES_TARGET,
+};
 
 /// Function that is called with a verb and a path before the engine changes the disk.
 pub type IoHook = Arc<dyn Fn(&'static str, &Path) -> io::Result<()> + Send + Sync>;
+
+/// Algorithm that compresses blocks and separated values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Compression {
+    /// LZ4, the faster one.
+    #[default]
+    Lz4,
+    /// Zstandard, the stronger one.
+    Zstd,
+}
 
 /// Settings of a [`TreeEngine`](super::TreeEngine). They are not stored in the directory.
 #[derive(Clone)]
@@ -30,6 +43,13 @@ pub struct Options {
     pub free_bytes: fn(&Path) -> Option<u64>,
     /// Bytes after which a new file is synced, so that other syncs on the disk wait for less.
     pub bytes_per_sync: u64,
+    /// Compression of data that is rarely rewritten: the last level, and blob files.
+    pub compression: Compression,
+    /// True if a damaged file costs only its [lost ranges](crate::Engine::lost_ranges), which the
+    /// caller has to watch. Otherwise it stops the engine as soon as a compaction meets it.
+    pub quarantines_damage: bool,
+    /// Time in which the scrub of such an engine reads all data once; zero for never.
+    pub scrub_interval: Duration,
     /// Filter that removes pairs during compactions.
     pub compaction_filter: Option<Arc<dyn CompactionFilterFactory>>,
     /// Source of crash points, errors and delays, for tests and benchmarks.
@@ -47,6 +67,9 @@ impl Default for Options {
             open_files: 256,
             free_bytes: super::files::os::free_bytes,
             bytes_per_sync: BYTES_PER_SYNC,
+            compression: Compression::default(),
+            quarantines_damage: false,
+            scrub_interval: SCRUB_INTERVAL,
             compaction_filter: None,
             io_hook: None,
         }
@@ -58,6 +81,11 @@ impl Options {
     /// often wait for the disk.
     pub fn threads_for(cores: usize) -> usize {
         1 + (cores / 2).max(3)
+    }
+
+    /// Returns the time by which pairs expire; `None` if none ever does.
+    pub(super) fn now(&self) -> Option<u64> {
+        self.compaction_filter.as_ref()?.now()
     }
 
     pub(super) fn compaction_threads(&self) -> usize {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use self::integrity::{check_whole, names};
+use super::Options;
 use super::error::{Result, damaged, io_error, read_error};
 use super::files::{FileFormat, FileGuard, FileStore, TABLES_DIR, TreeFile};
 use super::format::legacy::LegacyTable;
@@ -20,7 +21,9 @@ use super::format::legacy::manifest::{self as legacy, ManifestTable};
 use super::format::manifest::edits::{self, ManifestContent};
 use super::format::manifest::{CURRENT, StoredManifest};
 use super::format::table::Sstable;
+use super::format::table::stats::TableStats;
 use super::version::{TreeFormat, TreeVersion};
+use crate::EngineError;
 use crate::limits::{STARTUP_CHECK_BYTES, TABLE_BYTES_FULL_CHECK};
 
 /// Tables of a manifest, whose files have been checked.
@@ -29,9 +32,30 @@ pub(super) enum CheckedTables {
     Current(ManifestContent),
 }
 
+/// Damage to tables and blob files that does not keep an engine from opening.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tolerance {
+    Nothing,
+    /// Wrong content. A missing or short file is rather a bad copy, which can be repeated.
+    Content,
+    Anything,
+}
+
+impl Tolerance {
+    pub(super) fn of(options: &Options) -> Self {
+        if options.quarantines_damage { Self::Content } else { Self::Nothing }
+    }
+}
+
 impl CheckedTables {
-    /// Checks the files of the tree in `directory`, and changes none.
-    pub(super) fn new(directory: &Path, manifest: &StoredManifest) -> Result<Self> {
+    /// Checks the files of the tree in `directory`, and changes none. Adds the tolerated damage to
+    /// `found`.
+    pub(super) fn new(
+        directory: &Path,
+        manifest: &StoredManifest,
+        tolerance: Tolerance,
+        found: &mut Vec<EngineError>,
+    ) -> Result<Self> {
         let path_of = |id: u64| directory.join(TABLES_DIR).join(id.to_string());
         if manifest.format == TreeFormat::Legacy {
             let tables = legacy::list_tables(manifest)?;
@@ -40,19 +64,25 @@ impl CheckedTables {
         }
         let content = edits::replay(&manifest.bytes)
             .ok_or_else(|| damaged(&manifest.path, "its list of tables cannot be read"))?;
+        let mut tolerate = |checked: Result<()>, needed: Tolerance| match checked {
+            Err(error) if error.is_damage() && tolerance >= needed => {
+                found.push(error);
+                Ok(())
+            }
+            other => other,
+        };
         let mut budget = STARTUP_CHECK_BYTES;
         // Ids ascend, so the budget goes to the newest files.
         for (id, file) in content.files.iter().rev() {
             let path = path_of(*id);
-            let size = path.metadata().map_err(|error| read_error(&path, error))?.len();
-            if size != file.size {
-                return Err(damaged(&path, &format!("it has {size} bytes, not {}", file.size)));
+            if let wrong @ Err(_) = check_size(&path, file.size) {
+                tolerate(wrong, Tolerance::Anything)?;
             } else if file.format == FileFormat::Legacy {
-                legacy::check_table(&path, file.checksum)?;
-            } else if size <= TABLE_BYTES_FULL_CHECK.min(budget) {
+                tolerate(legacy::check_table(&path, file.checksum), Tolerance::Anything)?;
+            } else if file.size <= TABLE_BYTES_FULL_CHECK.min(budget) {
                 // A tiny file still costs a seek.
-                budget = budget.saturating_sub(size.max(TABLE_BYTES_FULL_CHECK / 8));
-                check_whole(&path, file.checksum)?;
+                budget = budget.saturating_sub(file.size.max(TABLE_BYTES_FULL_CHECK / 8));
+                tolerate(check_whole(&path, file.checksum), Tolerance::Content)?;
             }
         }
         Ok(Self::Current(content))
@@ -83,16 +113,26 @@ impl CheckedTables {
             };
             files.insert(id, file);
         }
-        let mut version = TreeVersion::new(TreeFormat::Current);
+        let mut version = TreeVersion::new(TreeFormat::Separated);
+        version.lost = content.lost.into();
         for ((height, _), listed) in content.tables {
-            let blobs =
+            let blobs: Vec<_> =
                 listed.blobs.iter().map(|(id, bytes)| (files[id].clone(), *bytes)).collect();
             let file = files[&listed.file].clone();
             let span = listed.span;
             let totals = listed.totals;
-            version.insert(height, &Arc::new(Sstable { file, span, totals, blobs }));
+            let is_estimated = span != file.meta.span && !blobs.is_empty();
+            let stats = listed.stats.unwrap_or_else(|| TableStats::new(is_estimated, None));
+            version.insert(height, &Arc::new(Sstable { file, span, totals, blobs, stats }));
         }
         Ok(version)
+    }
+}
+
+fn check_size(path: &Path, expected: u64) -> Result<()> {
+    match path.metadata().map_err(|error| read_error(path, error))?.len() {
+        size if size == expected => Ok(()),
+        size => Err(damaged(path, &format!("it has {size} bytes, not {expected}"))),
     }
 }
 

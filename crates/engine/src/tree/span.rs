@@ -45,6 +45,27 @@ impl KeySpan {
         Self { start: Bytes::copy_from_slice(first), end: kiva_base::successor(last) }
     }
 
+    /// Returns the family and the keys of a span within one family.
+    pub(crate) fn to_range(&self) -> Option<(Cf, KeyRange)> {
+        let cf = family_of(&self.start)?;
+        let end = if self.end[0] == cf.byte() { self.end.slice(1..) } else { Bytes::new() };
+        Some((cf, KeyRange::new(self.start.slice(1..), end)?))
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && *key < *self.end
+    }
+
+    /// Returns the parts of the span between others, which ascend and do not overlap.
+    pub(crate) fn without(&self, others: &[Self]) -> Vec<Self> {
+        let starts = [&self.start].into_iter().chain(others.iter().map(|it| &it.end));
+        let ends = others.iter().map(|it| &it.start).chain([&self.end]);
+        let between = starts
+            .zip(ends)
+            .map(|(start, end)| self.intersect(&Self { start: start.clone(), end: end.clone() }));
+        between.filter(|part| !part.is_empty()).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.start >= self.end
     }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use self::run::SortedRun;
 use super::format::table::{Sstable, TableTotals};
-use super::span::family_of;
+use super::span::{KeySpan, family_of};
 use crate::Cf;
 
 /// Position of a run, from the bottom.
@@ -31,11 +31,22 @@ pub(crate) type Height = u64;
 pub(crate) const L0: Height = 6;
 
 /// Format that an engine writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TreeFormat {
     /// [Format 2](super::format::legacy): whole tables, and one set of levels for all families.
     Legacy,
+    /// Format 4: our own tables, with separated values.
+    Separated,
+    /// Format 7: also zstd, statistics of tables, and lost spans.
     Current,
+}
+
+/// Keys within one family whose newest entries may have been in a damaged file. Older entries would
+/// give wrong answers, so reads fail until the span is deleted or replaced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LostSpan {
+    pub(crate) span: KeySpan,
+    pub(crate) file: u64,
 }
 
 /// Runs of a family, the highest first. None is empty.
@@ -47,6 +58,8 @@ pub(crate) struct Levels(pub(super) Vec<(Height, Arc<SortedRun>)>);
 pub(crate) struct TreeVersion {
     pub(crate) format: TreeFormat,
     pub(crate) families: [Levels; Cf::ALL.len()],
+    /// Mostly none.
+    pub(crate) lost: Arc<[LostSpan]>,
 }
 
 /// Difference between two versions. Removals come first.
@@ -54,6 +67,7 @@ pub(crate) struct TreeVersion {
 pub(crate) struct VersionEdit {
     pub(crate) removed: Vec<(Height, Arc<Sstable>)>,
     pub(crate) added: Vec<(Height, Arc<Sstable>)>,
+    pub(crate) changes_lost: bool,
 }
 
 impl Levels {
@@ -90,12 +104,12 @@ impl Levels {
 
 impl TreeVersion {
     pub(crate) fn new(format: TreeFormat) -> Self {
-        Self { format, families: Default::default() }
+        Self { format, families: Default::default(), lost: Arc::default() }
     }
 
     /// Returns the position in [`Self::families`] of the levels with a stored key.
     pub(crate) fn family_index(&self, key: &[u8]) -> usize {
-        family_of(key).filter(|_| self.format == TreeFormat::Current).map_or(0, Cf::index)
+        family_of(key).filter(|_| self.format != TreeFormat::Legacy).map_or(0, Cf::index)
     }
 
     pub(crate) fn levels_of(&self, key: &[u8]) -> &Levels {
@@ -106,6 +120,32 @@ impl TreeVersion {
     pub(crate) fn tables(&self) -> impl DoubleEndedIterator<Item = (Height, &Arc<Sstable>)> {
         let runs = self.families.iter().flat_map(|levels| &levels.0);
         runs.flat_map(|(height, run)| run.tables().map(|table| (*height, table)))
+    }
+
+    /// Returns the table with a key at a height.
+    pub(crate) fn table_at(&self, height: Height, key: &[u8]) -> Option<&Arc<Sstable>> {
+        self.levels_of(key).run(height)?.table_of(key)
+    }
+
+    /// Returns true if this very table is at a height.
+    pub(crate) fn has_table(&self, height: Height, table: &Arc<Sstable>) -> bool {
+        self.table_at(height, &table.span.start).is_some_and(|found| Arc::ptr_eq(found, table))
+    }
+
+    /// Returns the tables above a height that overlap a span, and those below.
+    pub(crate) fn around<'a>(
+        &'a self,
+        height: Height,
+        span: &'a KeySpan,
+    ) -> [impl Iterator<Item = &'a Arc<Sstable>>; 2] {
+        let levels = self.levels_of(&span.start);
+        let sides = [levels.split(height + 1)[0], levels.split(height)[1]];
+        sides.map(|runs| runs.iter().flat_map(|(_, run)| run.overlapping(span)))
+    }
+
+    /// Returns the bytes of all tables and of their separated values.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.families.iter().map(|levels| levels.totals().data_bytes()).sum()
     }
 
     /// Returns the largest number of L0 runs in a family.
@@ -147,6 +187,26 @@ impl VersionBuilder {
         match self.edit.added.iter().position(|(_, added)| Arc::ptr_eq(added, table)) {
             Some(position) => drop(self.edit.added.remove(position)),
             None => self.edit.removed.push((height, table.clone())),
+        }
+    }
+
+    /// Makes reads of a span fail.
+    pub(crate) fn add_lost(&mut self, new: LostSpan) {
+        if !self.version.lost.iter().any(|lost| lost.span.covers(&new.span)) {
+            self.version.lost = self.version.lost.iter().cloned().chain([new]).collect();
+            self.edit.changes_lost = true;
+        }
+    }
+
+    /// Makes a span readable, because its data has been deleted, or its loss accepted.
+    pub(crate) fn forget_lost(&mut self, span: &KeySpan) {
+        if self.version.lost.iter().any(|lost| lost.span.overlaps(span)) {
+            let rests = self.version.lost.iter().flat_map(|lost| {
+                let rests = lost.span.without(std::slice::from_ref(span));
+                rests.into_iter().map(|span| LostSpan { span, file: lost.file })
+            });
+            self.version.lost = rests.collect();
+            self.edit.changes_lost = true;
         }
     }
 }

@@ -229,22 +229,44 @@ impl Shared {
         deletes: &mut RangeDeletes,
     ) -> Result<()> {
         let version = &self.views.current().version;
+        let can_excise = version.format != TreeFormat::Legacy;
+        let span = KeySpan::of(cf, range);
+        let weight_max = if can_excise { self.store.options.table_bytes_min() } else { u64::MAX };
+        match self.list_keys(cf, range, weight_max) {
+            Ok(Some(mut keys)) => deletes.listed.append(&mut keys),
+            Ok(None) => {
+                let is_lost = version.lost.iter().any(|lost| lost.span.overlaps(&span));
+                let size = approximate(version.levels_of(&span.start), &span);
+                let bytes = if is_lost { self.store.options.memtable_bytes } else { size.bytes };
+                deletes.spans.push((span, bytes));
+            }
+            // Deleting a range is the way to get rid of its damage. That is worth a flush.
+            Err(error) if error.is_damage() && can_excise => {
+                deletes.spans.push((span, self.store.options.memtable_bytes));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Returns the stored keys of a range; `None` if they and their values weigh more than this.
+    fn list_keys(
+        &self,
+        cf: Cf,
+        range: &KeyRange,
+        weight_max: u64,
+    ) -> Result<Option<Vec<(Cf, Bytes)>>> {
         let mut existing = TreeSnapshot::new(&self.views).iter(cf, range, Order::Forward);
         let mut keys = Vec::new();
         let mut weight = 0;
         while let Some((key, value_len)) = existing.next_key()? {
             keys.push((cf, stored_key(cf, &key).into()));
             weight += RANGE_DELETE_KEY_WEIGHT.max(value_len as u64);
-            if weight > self.store.options.table_bytes_min() && version.format != TreeFormat::Legacy
-            {
-                let span = KeySpan::of(cf, range);
-                let size = approximate(version.levels_of(&span.start), &span);
-                deletes.spans.push((span, size.bytes));
-                return Ok(());
+            if weight > weight_max {
+                return Ok(None);
             }
         }
-        deletes.listed.append(&mut keys);
-        Ok(())
+        Ok(Some(keys))
     }
 }
 

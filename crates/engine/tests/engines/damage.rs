@@ -274,7 +274,7 @@ fn another_format_is_refused_with_a_clear_sentence() {
     let marker = directory.path().join("KIVA");
     for (format, sentence) in [
         (1, "the data has format 1, which had a write-ahead log"),
-        (5, "the data has format 5, and this version reads format 4"),
+        (8, "the data has format 8, and this version reads format 7"),
     ] {
         fs::write(&marker, format!("kiva engine {format}\n")).expect("writes");
         // Files of that format which ours lacks must not hide the message.
@@ -284,7 +284,7 @@ fn another_format_is_refused_with_a_clear_sentence() {
         assert!(error.to_string().contains(sentence), "{error}");
     }
     fs::remove_file(directory.path().join("0.jnl")).expect("removes");
-    fs::write(&marker, "kiva engine 4\n").expect("writes");
+    fs::write(&marker, "kiva engine 7\n").expect("writes");
     read_all(&open(directory.path()).expect("opens")).expect("reads");
 }
 

@@ -59,9 +59,7 @@ fn upgrade_engine(
     engine: &dyn Engine,
     version: ClusterVersion,
 ) -> Result<ClusterVersion, MetaError> {
-    if version.allows(Feature::ValueSeparation) {
-        engine.upgrade_format()?;
-    }
+    engine.upgrade_format_for(version)?;
     Ok(version)
 }
 

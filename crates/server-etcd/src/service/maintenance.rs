@@ -63,7 +63,7 @@ impl maintenance_server::Maintenance for EtcdService {
     /// Frees space early. Requests are served meanwhile. As in etcd, the response has no header.
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Served<DefragmentResponse> {
         self.as_root(request.metadata()).await?;
-        let reclaimed = self.group.reclaim_space().await.map_err(EtcdError::other);
+        let reclaimed = self.group.defragment().await.map_err(EtcdError::other);
         respond(reclaimed.map(|()| DefragmentResponse::default()))
     }
 

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use std::thread::{self, Builder, JoinHandle};
 use std::time::Instant;
 
-use crate::limits::{PACING_ENTRY_BYTES, PACING_PAUSE_MAX, PACING_STEP_BYTES};
+use super::maintenance::LoadMeter;
+use crate::limits::{
+    MAINTENANCE_INTERVAL, PACING_ENTRY_BYTES, PACING_PAUSE_MAX, PACING_STEP_BYTES,
+    REPAIR_RETRY_DELAY,
+};
 use crate::tree::Shared;
 use crate::tree::compaction::CompactionOutcome;
 
@@ -22,12 +26,13 @@ impl BackgroundThreads {
             self.spawn("kiva-compact", shared, |shared| {
                 while let Some(generation) = shared.background.begin_compaction() {
                     // An error has poisoned the engine.
-                    let is_full =
-                        matches!(shared.compact_once(), Ok(CompactionOutcome::OutOfSpace));
-                    shared.background.end_compaction(generation, is_full);
+                    let outcome = shared.compact_once().unwrap_or(CompactionOutcome::Done);
+                    shared.background.end_compaction(generation, outcome);
                 }
             })?;
         }
+        self.spawn("kiva-repair", shared, serve_reports)?;
+        self.spawn("kiva-maintain", shared, maintain)?;
         self.spawn("kiva-purge", shared, |shared| shared.purge.run())
     }
 
@@ -46,6 +51,31 @@ impl BackgroundThreads {
             run(&shared);
         })?);
         Ok(())
+    }
+}
+
+fn serve_reports(shared: &Shared) {
+    while shared.store.reports.wait() {
+        while matches!(shared.serve_reports(), Ok(false)) && !shared.background.is_closed() {
+            shared.background.sleep(REPAIR_RETRY_DELAY);
+        }
+    }
+}
+
+fn maintain(shared: &Shared) {
+    let mut meter = LoadMeter::default();
+    let mut last = now();
+    let mut has_more = false;
+    loop {
+        if !has_more {
+            shared.background.sleep(MAINTENANCE_INTERVAL);
+        }
+        if shared.background.is_closed() {
+            return;
+        }
+        let previous = std::mem::replace(&mut last, now());
+        // An error has poisoned the engine.
+        has_more = shared.maintain(&mut meter, last - previous).unwrap_or(false);
     }
 }
 

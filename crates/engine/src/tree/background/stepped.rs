@@ -3,12 +3,15 @@
 //! Equal calls give equal results. A call that would wait for a flush or a compaction runs it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use kiva_base::IgnorePoison;
 
 use super::runtime;
+use crate::tree::compaction::dead_data::EngineLoad;
 use crate::tree::compaction::picker::CompactionPicker;
 use crate::tree::error::Result;
+use crate::tree::recovery::Tolerance;
 use crate::tree::{Options, Shared, TreeEngine};
 
 /// Piece of background work. Anything may happen between the start of a compaction and its end.
@@ -20,18 +23,43 @@ pub enum TreeStep {
     StartCompaction,
     /// Runs and commits the started compaction at this position, if there is one.
     FinishCompaction(usize),
+    /// Repairs the damage that reads have found, and drops the dead entries that slow them down.
+    ServeReports,
+    /// Scrubs for this much time, and does one piece of work against dead data.
+    Maintain(EngineLoad, Duration),
 }
 
 impl TreeEngine {
     /// Opens an engine for one thread, which calls [`Self::step`].
     pub fn open_stepped(path: &Path, options: Options) -> Result<Self> {
-        Self::open_without_threads(path, options, true)
+        let tolerance = Tolerance::of(&options);
+        Self::open_without_threads(path, options, true, tolerance)
     }
 
     /// Runs a piece of the background work of a stepped engine.
     pub fn step(&self, step: TreeStep) -> Result<()> {
         assert!(self.shared.store.is_stepped, "the engine has threads for that");
         self.shared.step(step)
+    }
+
+    /// Runs the background work of a stepped engine until there is none, as an idle one does.
+    pub fn settle(&self) -> Result<()> {
+        let shared = &self.shared;
+        shared.flush()?;
+        loop {
+            let generation = shared.background.generation();
+            self.step(TreeStep::ServeReports)?;
+            self.step(TreeStep::StartCompaction)?;
+            shared.finish_steps();
+            if shared.background.generation() == generation {
+                self.step(TreeStep::Maintain(EngineLoad::Idle, Duration::ZERO))?;
+            }
+            let is_repairing =
+                shared.quarantines_damage() && !shared.store.reports.damaged_files().is_empty();
+            if shared.background.generation() == generation && !is_repairing {
+                return shared.check_poison();
+            }
+        }
     }
 
     /// Rejects all further changes, as if the process had ended. The memtables are lost.
@@ -54,8 +82,13 @@ impl Shared {
             }
             TreeStep::FinishCompaction(position) => {
                 let job = self.versions.lock().ignore_poison().running_at(position);
-                job.map_or(Ok(()), |job| self.run_compaction(job).map_err(|it| self.fail(it)))
+                match job.map_or(Ok(()), |job| self.run_compaction(job)) {
+                    Ok(()) => Ok(()),
+                    Err(error) => self.on_background_error(error).map(drop),
+                }
             }
+            TreeStep::ServeReports => self.serve_reports().map(drop),
+            TreeStep::Maintain(load, elapsed) => self.maintain_at(load, elapsed).map(drop),
         }
     }
 
@@ -77,6 +110,9 @@ impl Shared {
                 "nothing would end the write stall"
             );
             self.step(TreeStep::FinishCompaction(0))?;
+            if self.quarantines_damage() {
+                self.repair_files()?;
+            }
         }
         self.background.wait_for_l0(runs);
         Ok(())

@@ -54,7 +54,7 @@ impl CompactionPicker<'_> {
         let span = &used.file.meta.span;
         for (height, run) in version.families.iter().flat_map(|levels| &levels.0) {
             let tables = run.overlapping(span);
-            let users = tables.filter(|it| it.file.id() == id || it.blob_file(id).is_some());
+            let users = tables.filter(|it| it.uses_file(id));
             for table in users.take(PICK_CANDIDATES) {
                 let mut job = Compaction::rewrite(version, *height, table);
                 if self.is_free(&job) {

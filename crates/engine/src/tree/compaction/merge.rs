@@ -1,6 +1,5 @@
 //! The work of a compaction: reads its inputs and writes its outputs.
 
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +8,7 @@ use super::{Compaction, CompactionKind};
 use crate::stats::WriteJob;
 use crate::tree::Shared;
 use crate::tree::background::runtime::CompactionPacer;
-use crate::tree::error::{Result, io_error};
+use crate::tree::error::Result;
 use crate::tree::files::output::RunWriter;
 use crate::tree::format::table::Sstable;
 use crate::tree::read::cursor::StoredValue;
@@ -59,16 +58,29 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
     output.separable_bytes = job.totals().separable_bytes + job.relocated_bytes();
     output.region_ends = shared.region_ends.get().cloned();
     output.limit_overlap(&job.version, &span.start, job.output);
+    if job.output == 0 {
+        output.final_spans = vec![KeySpan::ALL];
+    }
+    for readable in span.without(&job.unreadable) {
+        copy_entries(shared, job, &readable, &mut output)?;
+    }
+    output.finish()
+}
+
+/// Adds the entries of a span to the output, unless they are dead.
+fn copy_entries(
+    shared: &Shared,
+    job: &Compaction,
+    span: &KeySpan,
+    output: &mut RunWriter,
+) -> Result<()> {
     let [_, below] = job.version.levels_of(&span.start).split(job.output);
     let factory = shared.store.options.compaction_filter.as_ref();
     let mut filter = factory.map(|factory| (&**factory, factory.clone().create_filter()));
     let (mut entries, hiding) = open_inputs(job, span)?;
     let mut pacer = CompactionPacer::new(shared);
     while let Some(mut entry) = entries.next()? {
-        // Closing waits for this thread, and nothing is lost if the work is left undone.
-        if shared.background.is_closed() {
-            return Err(io_error("compact", &shared.path, io::ErrorKind::Interrupted.into()));
-        }
+        shared.check_open()?;
         if entry.source < hiding {
             continue;
         }
@@ -97,7 +109,7 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
         }
         pacer.advance(key.len() + if let StoredValue::Inline(it) = value { it.len() } else { 0 });
     }
-    output.finish()
+    Ok(())
 }
 
 /// Asks the compaction filter. It gets the header of a separated value, if that is all it needs.

@@ -7,18 +7,24 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use kiva_base::IgnorePoison;
 
 use super::Compaction;
+use super::dead_data::EngineLoad;
 use super::merge::open_inputs;
 use super::picker::{CompactionPicker, is_tombstone_heavy};
 use crate::limits::{
-    GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX, RECLAIM_SPACE_SHARE,
+    DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX,
+    RECLAIM_SPACE_SHARE,
 };
-use crate::tree::Shared;
-use crate::tree::error::{Result, is_out_of_space};
-use crate::tree::read::merging_iter::MergingIter;
+use crate::tree::error::Result;
+use crate::tree::format::table::Sstable;
+use crate::tree::read::merging_iter::{MergedEntry, MergingIter};
+use crate::tree::span::family_of;
 use crate::tree::version::version_set::VersionSet;
+use crate::tree::version::{Height, TreeVersion};
+use crate::tree::{Options, Shared};
 
 impl Shared {
     /// See [`Engine::reclaim_space`](crate::Engine::reclaim_space).
@@ -29,21 +35,24 @@ impl Shared {
             self.flush()?;
         }
         let flushed = self.versions.lock().ignore_poison().usage.bytes;
-        match self.rewrite_sparse_tables(flushed).and_then(|()| self.collect_garbage(flushed)) {
-            // Expected on such a disk, and harmless unless it has hit the commit of the manifest.
-            Err(error) if is_out_of_space(&error) => self.check_poison()?,
-            result => result?,
+        let done = self.rewrite_sparse_tables(flushed).and_then(|()| self.collect_garbage(flushed));
+        if let Err(error) = done {
+            self.on_background_error(error)?;
         }
         Ok(self.freed_since(before.max(flushed)))
     }
 
-    /// Rewrites sparse tables where their merge does not fit, and returns whether that freed space.
-    /// It reads tables, so it is tried once per version.
+    /// Does the work of [`Self::reclaim_instead`] if there are many tombstones.
     pub(super) fn reclaim_once(&self) -> Result<bool> {
         let is_heavy = self.views.current().version.families.iter().any(is_tombstone_heavy);
+        Ok(is_heavy && self.reclaim_instead()?)
+    }
+
+    /// Rewrites sparse tables where their merge does not fit, and returns whether that freed space.
+    /// It reads tables, so it is tried once per version.
+    pub(super) fn reclaim_instead(&self) -> Result<bool> {
         let generation = self.background.generation();
-        if !is_heavy || self.reclaimed_generation.swap(generation, Ordering::Relaxed) == generation
-        {
+        if self.reclaimed_generation.swap(generation, Ordering::Relaxed) == generation {
             return Ok(false);
         }
         let before = self.versions.lock().ignore_poison().usage.bytes;
@@ -52,28 +61,22 @@ impl Shared {
     }
 
     fn rewrite_sparse_tables(&self, before: u64) -> Result<()> {
-        // Positions, because holding the tables would keep their files.
-        let places: Vec<_> = {
-            let version = &self.views.current().version;
-            version.tables().rev().map(|(height, it)| (height, it.span.start.clone())).collect()
-        };
+        while self.measure_next(EngineLoad::Idle)? {}
+        let places = sparse_candidates(&self.views.current().version, self.store.options.now());
         let mut rewrites = 0;
         for (height, key) in places {
             let version = self.views.current().version.clone();
-            let table = version.levels_of(&key).run(height).and_then(|run| run.table_of(&key));
-            let Some(job) = table.map(|it| Compaction::rewrite(&version, height, it)) else {
-                continue;
-            };
-            drop(version);
+            let Some(table) = version.table_at(height, &key).cloned() else { continue };
             // Measuring reads tables, so it does not keep other compactions out. One of them may
             // replace the table meanwhile.
-            if live_bytes_if_sparse(&job)?.is_some_and(|bytes| bytes <= self.reclaim_budget()) {
-                rewrites += usize::from(self.run_alone(|versions| {
-                    let table = versions.current.levels_of(&key).run(height)?.table_of(&key)?;
-                    let is_unchanged = job.tables().all(|measured| Arc::ptr_eq(measured, table));
-                    // Its version would keep the old file.
-                    drop(job);
-                    is_unchanged.then(|| Compaction::rewrite(&versions.current, height, table))
+            let job = Compaction::rewrite(&version, height, &table);
+            let live_bytes = live_bytes_if_sparse(&job, &self.store.options)?;
+            // They would keep the old files.
+            drop((job, version));
+            if live_bytes.is_some_and(|bytes| bytes <= self.reclaim_budget()) {
+                rewrites += usize::from(self.run_alone(move |versions| {
+                    let is_unchanged = versions.current.has_table(height, &table);
+                    is_unchanged.then(|| Compaction::rewrite(&versions.current, height, &table))
                 })?);
             }
             if self.background.is_closed() || self.has_done_enough(rewrites, before) {
@@ -97,7 +100,7 @@ impl Shared {
     }
 
     /// Returns the bytes that a rewrite may write.
-    fn reclaim_budget(&self) -> u64 {
+    pub(super) fn reclaim_budget(&self) -> u64 {
         self.free_bytes() / RECLAIM_SPACE_SHARE
     }
 
@@ -109,40 +112,44 @@ impl Shared {
     fn freed_since(&self, before: u64) -> u64 {
         before.saturating_sub(self.versions.lock().ignore_poison().usage.bytes)
     }
-
-    /// Picks and runs a compaction while no other one runs. Returns false if there is none.
-    fn run_alone(&self, pick: impl FnOnce(&VersionSet) -> Option<Compaction>) -> Result<bool> {
-        let _exclusive = self.stop_compactions();
-        let mut versions = self.versions.lock().ignore_poison();
-        let Some(job) = pick(&versions).map(|job| versions.start(job)) else { return Ok(false) };
-        drop(versions);
-        self.run_compaction(job).map(|()| true)
-    }
 }
 
-/// Estimates the size of a rewritten table, if at most half of its entries are left.
-fn live_bytes_if_sparse(job: &Compaction) -> Result<Option<u64>> {
-    let totals = job.totals();
-    let span = &job.span;
-    // From the cheapest test to the dearest: metadata, the runs above, the table itself.
-    let [above, _] = job.version.levels_of(&span.start).split(job.top() + 1);
-    let tables = above.iter().flat_map(|(_, run)| run.overlapping(span));
-    if 2 * tables.map(|table| table.totals.tombstones).sum::<u64>() < totals.entries.max(1) {
-        return Ok(None);
-    }
-    let newer = MergingIter::uncached(span, above.iter().map(|(_, run)| run))?;
-    if 2 * count((newer, 0))? < totals.entries {
-        return Ok(None);
-    }
-    let live = count(open_inputs(job, span)?)?;
-    Ok((2 * live <= totals.entries).then(|| totals.bytes.div_ceil(totals.entries.max(1)) * live))
+/// Returns the tables that may be sparse by the statistics, the lowest first. They are named by
+/// height and key, because holding them would keep their files.
+fn sparse_candidates(version: &TreeVersion, now: Option<u64>) -> Vec<(Height, Bytes)> {
+    let may_be_sparse = |(height, table): &(Height, &Arc<Sstable>)| {
+        let [above, _] = version.around(*height, &table.span);
+        let hidden: u64 = above.filter_map(|table| table.stats.hidden_bytes()).sum();
+        let dead_max = hidden + table.stats.expired_bytes(now);
+        dead_max as f64 >= DEAD_SHARE_RECLAIM * table.totals.data_bytes() as f64
+    };
+    let tables = version.tables().rev().filter(may_be_sparse);
+    tables.map(|(height, table)| (height, table.span.start.clone())).collect()
 }
 
-/// Counts the entries of all sources but the first few.
-fn count((mut entries, skipped): (MergingIter, usize)) -> Result<u64> {
-    let mut count = 0;
-    while let Some(entry) = entries.next()? {
-        count += u64::from(entry.source >= skipped);
+/// Estimates the size of a rewritten table, if enough of its data is dead. That goes by bytes: a
+/// few deletes may hide most of them.
+fn live_bytes_if_sparse(job: &Compaction, options: &Options) -> Result<Option<u64>> {
+    let now = options.now();
+    let is_expired = |key: &[u8], header: Option<&[u8]>| {
+        let factory = options.compaction_filter.as_ref()?;
+        Some(factory.expiry(family_of(key)?, &key[1..], header?)? <= now?)
+    };
+    let (mut entries, hiding) = open_inputs(job, &job.span)?;
+    let mut live = [0.0; 2];
+    while let Some(MergedEntry { cursor, source, .. }) = entries.next()? {
+        let header = cursor.stored_value()?;
+        if source >= hiding && is_expired(cursor.key(), header.header()) != Some(true) {
+            let bytes = cursor.file_bytes()?;
+            live = [live[0] + bytes[0], live[1] + bytes[1]];
+        }
     }
-    Ok(count)
+    // Counted in the same way, or the error of the estimate would seem to be dead data.
+    let mut all = MergingIter::uncached(&job.span, job.inputs.iter().map(|(_, run)| run))?;
+    let mut total = 0.0;
+    while let Some(entry) = all.next()? {
+        total += entry.cursor.file_bytes()?.iter().sum::<f64>();
+    }
+    let dead = total - live[0] - live[1];
+    Ok((dead >= DEAD_SHARE_RECLAIM * total).then_some(live[0] as u64))
 }

@@ -4,6 +4,7 @@
 //! the region removes whole files, and where it would overlap too many tables of the next level.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -14,14 +15,14 @@ use crate::limits::{
     TABLE_DATA_FACTOR,
 };
 use crate::stats::WriteJob;
-use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::format::legacy::LegacyWriter;
 use crate::tree::format::table::{Sstable, TableWriter};
 use crate::tree::read::cursor::StoredValue;
-use crate::tree::span::{family_of, stored_key};
+use crate::tree::span::{KeySpan, family_of, stored_key};
 use crate::tree::version::run::SortedRun;
 use crate::tree::version::{Height, TreeFormat, TreeVersion};
+use crate::tree::{Compression, SeqNo};
 
 /// A table ends at a region once it has 1/4 of its target size. Small regions share a table.
 const REGION_CUT_SHARE: u64 = 4;
@@ -44,6 +45,8 @@ pub(crate) struct RunWriter {
     pub(crate) region_ends: Option<RegionEnds>,
     /// Keys at which a table ends in any case.
     pub(crate) split_keys: Vec<Bytes>,
+    /// Spans whose tables are expected in the last level.
+    pub(crate) final_spans: Vec<KeySpan>,
     next_level: Option<Arc<SortedRun>>,
     open: Option<OpenTable>,
     tables: Vec<Arc<Sstable>>,
@@ -69,17 +72,17 @@ enum AnyTableWriter {
 
 impl RunWriter {
     pub(crate) fn new(store: &Arc<FileStore>, version: &TreeVersion, job: WriteJob) -> Self {
-        let bytes: u64 = version.families.iter().map(|it| it.totals().data_bytes()).sum();
         let options = &store.options;
         Self {
             store: store.clone(),
             job,
             format: version.format,
-            table_bytes: (bytes / LAST_LEVEL_TABLES)
+            table_bytes: (version.data_bytes() / LAST_LEVEL_TABLES)
                 .clamp(options.table_bytes_min(), options.table_bytes),
             separable_bytes: 0,
             region_ends: None,
             split_keys: Vec::new(),
+            final_spans: Vec::new(),
             next_level: None,
             open: None,
             tables: Vec::new(),
@@ -164,12 +167,24 @@ impl RunWriter {
         size >= self.table_bytes || *key >= *table.end || overlap_end.is_some_and(|end| key >= end)
     }
 
+    /// Returns the compression of data that is rarely rewritten.
+    fn cold_compression(&self) -> Compression {
+        // A flush that is late must not fall further behind.
+        let hurries =
+            self.job == WriteJob::Flush && self.store.is_flush_late.load(Ordering::Relaxed);
+        let is_allowed = self.format == TreeFormat::Current && !hurries;
+        if is_allowed { self.store.options.compression } else { Compression::Lz4 }
+    }
+
     fn start_table(&self, key: &[u8]) -> Result<OpenTable> {
         let Self { store, job, .. } = self;
         let writer = match self.format {
             TreeFormat::Legacy => AnyTableWriter::Legacy(LegacyWriter::default()),
-            TreeFormat::Current => {
-                AnyTableWriter::Current(TableWriter::create(store, *job, key)?.into())
+            TreeFormat::Separated | TreeFormat::Current => {
+                let cold = self.cold_compression();
+                let is_final = self.final_spans.iter().any(|span| span.contains(key));
+                let own = if is_final { cold } else { Compression::Lz4 };
+                AnyTableWriter::Current(TableWriter::create(store, *job, key, [own, cold])?.into())
             }
         };
         // Locks and our own records are soon replaced.

@@ -189,7 +189,7 @@ mod tests {
         std::fs::create_dir(directory.path().join(TABLES_DIR)).unwrap();
         let lock = tempfile::tempfile().unwrap();
         let store = FileStore::new(directory.path().into(), Options::default(), lock, false);
-        let mut writer = FrameWriter::create(&store, WriteJob::Flush).unwrap();
+        let mut writer = FrameWriter::create(&store, WriteJob::Flush, Default::default()).unwrap();
         let first = writer.append(b"first").unwrap();
         let other = writer.append(b"other").unwrap();
         let span = KeySpan { start: Bytes::new(), end: Bytes::new() };

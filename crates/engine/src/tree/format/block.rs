@@ -137,6 +137,12 @@ impl Block {
         self.slots.len()
     }
 
+    /// Returns the share of the encoded block that an entry takes.
+    pub(crate) fn share_of(&self, position: usize) -> f64 {
+        let start = position.checked_sub(1).map_or(0, |before| self.slots[before].value_end);
+        f64::from(self.slots[position].value_end - start) / self.bytes.len() as f64
+    }
+
     /// Returns the bytes that the block takes in memory.
     pub(crate) fn memory(&self) -> usize {
         self.bytes.len() + self.keys.len() + size_of_val(&*self.slots)

@@ -112,7 +112,7 @@ impl LegacyTable {
         let meta = FileMeta { format: FileFormat::Legacy, size, checksum, span: span.clone() };
         let legacy = Some(Self { table, base_seqno: base_seqno.into() });
         let file = Arc::new(TreeFile { meta, legacy, guard });
-        Ok(Sstable { file, span, totals, blobs: Vec::new() })
+        Ok(Sstable { file, span, totals, blobs: Vec::new(), stats: Default::default() })
     }
 
     pub(crate) fn highest_seqno(&self) -> SeqNo {

@@ -40,6 +40,7 @@ const LOG_TAG: u8 = 1;
 pub(crate) struct StoredManifest {
     pub(crate) number: u64,
     pub(crate) path: PathBuf,
+    /// The legacy format, or else the oldest with a log of edits.
     pub(crate) format: TreeFormat,
     pub(crate) bytes: Vec<u8>,
 }
@@ -51,7 +52,7 @@ impl StoredManifest {
         let mut fields = ByteReader(&current);
         let (number, proof, format) = match (fields.u64(), fields.u128(), fields.0) {
             (Some(number), Some(proof), [LEGACY_TAG]) => (number, proof, TreeFormat::Legacy),
-            (Some(number), Some(proof), [LOG_TAG]) => (number, proof, TreeFormat::Current),
+            (Some(number), Some(proof), [LOG_TAG]) => (number, proof, TreeFormat::Separated),
             _ => {
                 let reason = "it must have 25 bytes, and the last must be 0 or 1";
                 return Err(damaged(&directory.join(CURRENT), reason));
@@ -64,7 +65,7 @@ impl StoredManifest {
         let mut bytes = read(&path)?;
         let found = match format {
             TreeFormat::Legacy => xxh3_128(&bytes),
-            TreeFormat::Current => {
+            TreeFormat::Separated | TreeFormat::Current => {
                 // Bytes beyond the length are an edit that was never committed.
                 bytes.truncate(proof as u64 as usize);
                 length_and_checksum(bytes.len() as u64, xxh3_64(&bytes))
@@ -115,7 +116,8 @@ impl ManifestWriter {
         // edit starts a new manifest.
         if let Some(log) = self.log.take().filter(|log| log.len < log.len_max) {
             let added = edit.added.iter().map(|(height, table)| (*height, table));
-            let bytes = edits::encode(&edit.removed, added, is_listed);
+            let lost = edit.changes_lost.then_some(&version.lost[..]);
+            let bytes = edits::encode(version.format, lost, &edit.removed, added, is_listed);
             self.write(&log.file, &path_of(&self.store.directory, self.number), &bytes, log.len)?;
             return Ok(log.appended(self.number, &bytes));
         }
@@ -130,7 +132,8 @@ impl ManifestWriter {
                 current: encode_current(number, xxh3_128(&bytes), LEGACY_TAG),
             }
         } else {
-            let bytes = edits::encode(&[], version.tables(), &|_| false);
+            let lost = Some(&version.lost[..]).filter(|lost| !lost.is_empty());
+            let bytes = edits::encode(version.format, lost, &[], version.tables(), &|_| false);
             let file = self.create(&path_of(directory, number), &bytes)?;
             let len_max = MANIFEST_BYTES_MIN.max(4 * bytes.len() as u64);
             ManifestLog { file, len: 0, len_max, checksum: Box::default() }.appended(number, &bytes)

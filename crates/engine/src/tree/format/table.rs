@@ -11,6 +11,8 @@
 //! key once and needs no sequence numbers: a run above is newer, and a snapshot keeps its tables.
 
 mod cursor;
+pub(crate) mod stats;
+mod verify;
 mod writer;
 
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use self::cursor::{ScanState, TableCursor};
+use self::stats::TableStats;
 pub(crate) use self::writer::TableWriter;
 use super::blob::BlobPointer;
 use super::block::{Block, ValueKind};
@@ -37,6 +40,7 @@ pub(crate) struct Sstable {
     pub(crate) totals: TableTotals,
     /// All blob files that it may refer to, by id, with the bytes referred to.
     pub(crate) blobs: Vec<(Arc<TreeFile>, u64)>,
+    pub(crate) stats: TableStats,
 }
 
 /// Sizes of one or more tables. Estimates, for a table that has only a part of its file.
@@ -83,6 +87,10 @@ impl Sstable {
     pub(crate) fn files(&self) -> impl Iterator<Item = (&Arc<TreeFile>, u64)> {
         let blobs = self.blobs.iter().map(|(file, bytes)| (file, *bytes));
         std::iter::once((&self.file, self.totals.bytes)).chain(blobs)
+    }
+
+    pub(crate) fn uses_file(&self, id: u64) -> bool {
+        self.file.id() == id || self.blob_file(id).is_some()
     }
 
     pub(crate) fn blob_file(&self, id: u64) -> Option<&Arc<TreeFile>> {
@@ -164,8 +172,25 @@ impl Sstable {
         let index = self.handle(&mut fields)?;
         let filter = self.handle(&mut fields)?;
         match hash {
-            Some(hash) if !bloom::may_contain(&reader.bytes(&self.file, filter)?, hash) => Ok(None),
+            Some(hash) if !self.passes_filter(filter, hash, reader)? => Ok(None),
             _ => reader.block(&self.file, index).map(Some),
+        }
+    }
+
+    /// Asks a filter. A damaged one excludes nothing, and so costs no data.
+    fn passes_filter(
+        &self,
+        filter: FrameHandle,
+        hash: KeyHash,
+        reader: &mut BlockReader,
+    ) -> Result<bool> {
+        match reader.bytes(&self.file, filter) {
+            Ok(filter) => Ok(bloom::may_contain(&filter, hash)),
+            Err(error) if error.is_damage() => {
+                self.file.guard.store.reports.on_error(&error);
+                Ok(true)
+            }
+            Err(error) => Err(error),
         }
     }
 

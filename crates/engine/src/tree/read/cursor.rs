@@ -26,6 +26,15 @@ pub(crate) enum StoredValue<'a> {
 }
 
 impl StoredValue<'_> {
+    /// Returns the part of the value that its table has; `None` for a tombstone.
+    pub(crate) fn header(&self) -> Option<&[u8]> {
+        match self {
+            Self::Inline(value) => Some(value),
+            Self::Tombstone => None,
+            Self::Blob(_, pointer, _) => Some(pointer.header),
+        }
+    }
+
     /// Returns the size of the value; `None` for a tombstone.
     pub(crate) fn size(&self) -> Option<usize> {
         match self {
@@ -150,6 +159,21 @@ impl RunCursor {
             CursorPosition::Memtable(cursor) => cursor.entry().shared_key(),
             CursorPosition::Legacy(cursor) => cursor.shared_key(),
         }
+    }
+
+    pub(crate) fn is_in_memtable(&self) -> bool {
+        matches!(self.at, CursorPosition::Memtable(_))
+    }
+
+    /// Estimates the bytes that the entry takes in its table file, and in a blob file.
+    pub(crate) fn file_bytes(&self) -> Result<[f64; 2]> {
+        let value = self.stored_value()?;
+        let blob_bytes = if let StoredValue::Blob(_, it, _) = &value { it.handle.len } else { 0 };
+        let table_bytes = match &self.at {
+            CursorPosition::Table(cursor) => cursor.file_bytes(),
+            _ => (self.key().len() + value.size().unwrap_or(0)) as f64,
+        };
+        Ok([table_bytes, blob_bytes as f64])
     }
 
     /// Returns the sequence number, which only the legacy format stores.

@@ -103,6 +103,12 @@ impl MergingIter {
         Ok(())
     }
 
+    /// Returns the newest entry of a key. Keys must ascend, and [`Self::next`] is not called.
+    pub(crate) fn find(&mut self, key: Bytes) -> Result<Option<&RunCursor>> {
+        self.seek(key.clone())?;
+        Ok(self.cursors.last().map(|(_, cursor)| &**cursor).filter(|it| *it.key() == *key))
+    }
+
     #[inline]
     fn advance(&mut self) -> Result<()> {
         if self.may_be_tied {

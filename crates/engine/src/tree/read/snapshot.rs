@@ -1,23 +1,23 @@
 //! Snapshots and iterators: views of the tree that are limited to one family.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
 use kiva_base::KeyRange;
 
-use super::cursor::RunCursor;
+use super::cursor::{RunCursor, StoredValue};
+use super::dead_stretch::DeadStretch;
 use super::merging_iter::{MergedEntry, MergingIter};
 use super::super_version::{CurrentView, LocalVersion};
 use crate::limits::KEY_SIZE_MAX;
 use crate::tree::SeqNo;
-use crate::tree::error::Result;
+use crate::tree::error::{Result, damaged};
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::table::ScanState;
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
-use crate::{Cf, EngineSnapshot, Iter, Order};
+use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter};
 
 pub(crate) struct TreeSnapshot {
     view: LocalVersion,
@@ -39,7 +39,8 @@ impl TreeSnapshot {
         let scan = ScanState::new(KeySpan::of(cf, range), order, reader);
         let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened };
         let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
-        Box::new(TreeIter { entries: MergingIter::new(scan), cf, rest: None, state, snapshot })
+        let entries = MergingIter::new(scan);
+        Box::new(TreeIter { entries, cf, rest: None, state, dead: None, snapshot })
     }
 
     /// Returns the sequence numbers that are visible at a key. Tables count as zero.
@@ -48,11 +49,22 @@ impl TreeSnapshot {
         deleting.map(|it| it.deleted_at(key, self.seqno)).max().unwrap_or(0)..self.seqno
     }
 
-    /// Ends a scan at the first bound of a range tombstone, and returns the rest of its span.
-    fn cut_at_tombstone(&self, ScanState { span, order, .. }: &mut ScanState) -> Option<KeySpan> {
+    /// Fails if a damaged table may have had a key.
+    fn check_not_lost(&self, key: &[u8]) -> Result<()> {
+        match self.view.version.lost.iter().find(|lost| lost.span.contains(key)) {
+            Some(lost) => {
+                Err(damaged(&self.view.store.path_of(lost.file), "some of its keys are lost"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Ends a scan at the first bound of a range tombstone or a lost span, and returns the rest.
+    fn cut_at_bound(&self, ScanState { span, order, .. }: &mut ScanState) -> Option<KeySpan> {
         let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
         let ranges = deleting.flat_map(|memtable| memtable.range_tombstones());
-        let bounds = ranges.flat_map(|(range, _)| [range.start, range.end]);
+        let lost = self.view.version.lost.iter().flat_map(|it| [&*it.span.start, &*it.span.end]);
+        let bounds = ranges.flat_map(|(range, _)| [range.start, range.end]).chain(lost);
         let inner = bounds.filter(|bound| *span.start < **bound && **bound < *span.end);
         let cut = if *order == Order::Forward { inner.min() } else { inner.max() };
         let cut = Bytes::copy_from_slice(cut?);
@@ -66,7 +78,7 @@ impl TreeSnapshot {
     fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<Option<KeySpan>> {
         // Between two bounds the same range tombstones cover all keys, so one range of sequence
         // numbers serves the whole part.
-        let rest = self.cut_at_tombstone(&mut entries.scan);
+        let rest = self.cut_at_bound(&mut entries.scan);
         let visible = self.visible_at(&entries.scan.span.start);
         for memtable in &self.view.memtables {
             if memtable.may_contain(cf, entries.scan.prefix) {
@@ -76,6 +88,7 @@ impl TreeSnapshot {
         }
         // Tables are older than every memtable, so a range tombstone hides them entirely.
         if visible.start == 0 {
+            self.check_not_lost(&entries.scan.span.start)?;
             let levels = self.view.version.levels_of(&[cf.byte()]);
             levels.runs().try_for_each(|run| entries.add_run(run))?;
         }
@@ -85,7 +98,7 @@ impl TreeSnapshot {
 
 impl EngineSnapshot for TreeSnapshot {
     fn is_outdated(&self) -> bool {
-        self.view.is_replaced.load(Ordering::Relaxed)
+        self.view.is_outdated()
     }
 
     fn may_contain(&self, cf: Cf) -> bool {
@@ -94,6 +107,7 @@ impl EngineSnapshot for TreeSnapshot {
             self.view.version.levels_of(&start).runs().flat_map(|it| it.first_from(&start));
         self.view.memtables.iter().any(|memtable| memtable.has_family(cf))
             || tables.any(|table| table.span.start[0] <= cf.byte())
+            || !self.view.version.lost.is_empty()
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
@@ -109,11 +123,12 @@ impl EngineSnapshot for TreeSnapshot {
         if found.is_some() || visible.start > 0 {
             return Ok(found.flatten());
         }
+        self.check_not_lost(&key)?;
         let mut reader = BlockReader::default();
         let mut tables = self.view.version.levels_of(&key).runs().flat_map(|it| it.table_of(&key));
         let found = tables.find_map(|table| table.get(&key, hash, &mut reader).transpose());
         reader.report(&self.view.store);
-        found.unwrap_or(Ok(None))
+        found.unwrap_or(Ok(None)).inspect_err(|error| self.view.store.reports.on_error(error))
     }
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
@@ -131,6 +146,7 @@ struct TreeIter {
     /// Span that follows that of `entries`.
     rest: Option<KeySpan>,
     state: IterState,
+    dead: Option<DeadStretch>,
     /// Dropped after the cursors, which therefore are not the last owners of a table.
     snapshot: TreeSnapshot,
 }
@@ -142,9 +158,17 @@ enum IterState {
 }
 
 impl TreeIter {
-    /// Returns the next key for which `read` has a result.
+    /// Returns the next key for which `read` has a result. The others count as dead.
     #[inline]
     fn find<T>(
+        &mut self,
+        read: impl Fn(&mut MergedEntry<'_>) -> Result<Option<T>>,
+    ) -> Result<Option<(Bytes, T)>> {
+        self.search(read).inspect_err(|error| self.snapshot.view.store.reports.on_error(error))
+    }
+
+    #[inline]
+    fn search<T>(
         &mut self,
         read: impl Fn(&mut MergedEntry<'_>) -> Result<Option<T>>,
     ) -> Result<Option<(Bytes, T)>> {
@@ -162,8 +186,13 @@ impl TreeIter {
                     let mut key = entry.cursor.shared_key();
                     key.advance(1);
                     self.state = IterState::Open;
+                    if let Some(ended) = self.dead.take_if(DeadStretch::add_live) {
+                        ended.report(&self.snapshot.view);
+                    }
                     return Ok(Some((key, found)));
                 }
+                let cursor = entry.cursor;
+                self.dead.get_or_insert_with(|| DeadStretch::new(cursor)).add_dead(cursor);
             }
             let Some(rest) = self.rest.take() else { return Ok(None) };
             self.entries.restart(rest);
@@ -181,6 +210,28 @@ impl Iter for TreeIter {
         self.find(|entry| Ok(entry.cursor.stored_value()?.size()))
     }
 
+    fn next_live(&mut self, filter: ValueFilter<'_>) -> Result<Option<(Bytes, Bytes)>> {
+        self.find(|entry| {
+            let stored = entry.cursor.stored_value()?;
+            let (Some(header), Some(size)) = (stored.header(), stored.size()) else {
+                return Ok(None);
+            };
+            if header.len() < filter.header_len.min(size) {
+                return Ok(entry
+                    .cursor
+                    .read_value(entry.reader)?
+                    .filter(|it| !(filter.is_dead)(it)));
+            }
+            match stored {
+                _ if (filter.is_dead)(header) => Ok(None),
+                StoredValue::Blob(..) if filter.is_header_enough => {
+                    Ok(Some(Bytes::copy_from_slice(header)))
+                }
+                _ => entry.cursor.read_value(entry.reader),
+            }
+        })
+    }
+
     fn seek(&mut self, target: &[u8]) -> Result<bool> {
         if !matches!(self.state, IterState::Open) || !self.entries.can_seek() {
             return Ok(false);
@@ -190,7 +241,14 @@ impl Iter for TreeIter {
         if self.rest.is_some() && *target >= *self.entries.scan.span.end {
             return Ok(false);
         }
-        self.entries.seek(target.into()).inspect_err(|_| self.state = IterState::Ended)?;
+        // A stretch has no keys that the scan has not seen.
+        if let Some(ended) = self.dead.take() {
+            ended.report(&self.snapshot.view);
+        }
+        self.entries.seek(target.into()).inspect_err(|error| {
+            self.state = IterState::Ended;
+            self.snapshot.view.store.reports.on_error(error);
+        })?;
         Ok(true)
     }
 }
@@ -198,5 +256,8 @@ impl Iter for TreeIter {
 impl Drop for TreeIter {
     fn drop(&mut self) {
         self.entries.scan.reader.report(&self.snapshot.view.store);
+        if let Some(ended) = self.dead.take() {
+            ended.report(&self.snapshot.view);
+        }
     }
 }

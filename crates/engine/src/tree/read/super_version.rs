@@ -30,6 +30,12 @@ pub(crate) struct SuperVersion {
     pub(crate) is_replaced: AtomicBool,
 }
 
+impl SuperVersion {
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+    }
+}
+
 /// Reference to a super version with a reference count of its own, for the readers of one thread.
 pub(crate) type LocalVersion = Arc<Arc<SuperVersion>>;
 

@@ -1,7 +1,7 @@
 //! The directory of an engine, and its integrity check on opening.
 //!
 //! ```text
-//! KIVA       "kiva engine 4\n": marker of the format, written last; a directory without it is new
+//! KIVA       "kiva engine 7\n": marker of the format, written last; a directory without it is new
 //! lock       empty; locked while an engine, a snapshot or an iterator lives
 //! tree/      the tree: current, v7, tables/12
 //! ```
@@ -14,7 +14,7 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::CheckedTables;
+use super::{CheckedTables, Tolerance};
 use crate::EngineError;
 use crate::tree::error::{damaged, io_error};
 use crate::tree::files::TABLES_DIR;
@@ -33,9 +33,10 @@ pub(crate) const TREE_DIR: &str = "tree";
 const FORMAT_PREFIX: &str = "kiva engine ";
 /// Number of [`TreeFormat::Legacy`]. Format 1 had a write-ahead log.
 const LEGACY_FORMAT: u32 = 2;
-/// Number of [`TreeFormat::Current`], as of its cluster version. No flipped bit turns one into the
-/// other.
-const FORMAT: u32 = 4;
+/// Number of [`TreeFormat::Separated`].
+const SEPARATED_FORMAT: u32 = 4;
+/// Number of [`TreeFormat::Current`]. No flipped bit turns one of the three into another.
+const FORMAT: u32 = 7;
 
 /// Tree that a directory has.
 pub(crate) struct ExistingTree {
@@ -43,10 +44,15 @@ pub(crate) struct ExistingTree {
     pub(crate) format: TreeFormat,
     pub(crate) manifest: StoredManifest,
     pub(crate) tables: CheckedTables,
+    /// Damage that was tolerated.
+    pub(crate) damage: Vec<EngineError>,
 }
 
 /// Checks the whole directory. It stays locked while the returned file is alive.
-pub(crate) fn check(path: &Path) -> Result<(Option<ExistingTree>, File), EngineError> {
+pub(in crate::tree) fn check(
+    path: &Path,
+    tolerance: Tolerance,
+) -> Result<(Option<ExistingTree>, File), EngineError> {
     fs::create_dir_all(path).map_err(|e| io_error("make", path, e))?;
     let names = names(path)?;
     let complete = names.iter().any(|name| name == MARKER);
@@ -69,12 +75,16 @@ pub(crate) fn check(path: &Path) -> Result<(Option<ExistingTree>, File), EngineE
         remove_incomplete(path)?;
         return Ok((None, lock));
     }
-    Ok((Some(check_tree(path)?), lock))
+    Ok((Some(check_tree(path, tolerance)?), lock))
 }
 
 /// Marks a new engine as complete, or an old one as upgraded.
 pub(crate) fn write_marker(path: &Path, format: TreeFormat) -> Result<(), EngineError> {
-    let number = if format == TreeFormat::Legacy { LEGACY_FORMAT } else { FORMAT };
+    let number = match format {
+        TreeFormat::Legacy => LEGACY_FORMAT,
+        TreeFormat::Separated => SEPARATED_FORMAT,
+        TreeFormat::Current => FORMAT,
+    };
     let new = path.join(MARKER_NEW);
     let write = || -> io::Result<()> {
         let mut file = File::create(&new)?;
@@ -120,7 +130,7 @@ pub fn mirror(path: &Path, mirror: &Path) -> Result<File, EngineError> {
     let lock = path.join(LOCK_FILE);
     let lock = try_lock(File::open(&lock).map_err(|error| io_error("open", &lock, error))?, path)?;
     // Checked here too, so that an error names the damaged file instead of its link.
-    check_tree(path)?;
+    check_tree(path, Tolerance::Nothing)?;
     File::create(mirror.join(LOCK_FILE))
         .and_then(|_| link_all(&path.join(MARKER), &mirror.join(MARKER)))
         .and_then(|()| link_all(&path.join(TREE_DIR), &mirror.join(TREE_DIR)))
@@ -165,6 +175,7 @@ fn check_format(path: &Path) -> Result<TreeFormat, EngineError> {
         .and_then(|number| number.parse::<u32>().ok());
     match format {
         Some(FORMAT) => Ok(TreeFormat::Current),
+        Some(SEPARATED_FORMAT) => Ok(TreeFormat::Separated),
         Some(LEGACY_FORMAT) => Ok(TreeFormat::Legacy),
         Some(newer) if newer > FORMAT => Err(EngineError::Foreign {
             path: path.to_owned(),
@@ -180,13 +191,14 @@ fn check_format(path: &Path) -> Result<TreeFormat, EngineError> {
                  {FORMAT}: copy the data with the version that wrote it"
             ),
         }),
-        _ => {
-            Err(damaged(path, &format!("it must read \"{FORMAT_PREFIX}\", 2 or 4, and a line end")))
-        }
+        _ => Err(damaged(
+            path,
+            &format!("it must read \"{FORMAT_PREFIX}\", 2, 4 or 7, and a line end"),
+        )),
     }
 }
 
-fn check_tree(engine: &Path) -> Result<ExistingTree, EngineError> {
+fn check_tree(engine: &Path, tolerance: Tolerance) -> Result<ExistingTree, EngineError> {
     let format = check_format(&engine.join(MARKER))?;
     let path = &engine.join(TREE_DIR);
     if !path.is_dir() {
@@ -217,7 +229,12 @@ fn check_tree(engine: &Path) -> Result<ExistingTree, EngineError> {
         }
     }
     let manifest = StoredManifest::read(path)?;
-    Ok(ExistingTree { format, tables: CheckedTables::new(path, &manifest)?, manifest })
+    // An older format cannot record what the damage has cost.
+    let is_strict = tolerance == Tolerance::Content && format < TreeFormat::Current;
+    let tolerance = if is_strict { Tolerance::Nothing } else { tolerance };
+    let mut damage = Vec::new();
+    let tables = CheckedTables::new(path, &manifest, tolerance, &mut damage)?;
+    Ok(ExistingTree { format, manifest, tables, damage })
 }
 
 fn is_number(name: &str) -> bool {

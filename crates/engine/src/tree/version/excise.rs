@@ -6,6 +6,7 @@ use super::approximate_size::share_of;
 use crate::Order;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
+use crate::tree::format::table::stats::TableStats;
 use crate::tree::format::table::{ScanState, Sstable, TableTotals};
 use crate::tree::read::cursor::RunCursor;
 use crate::tree::span::KeySpan;
@@ -44,7 +45,10 @@ pub(crate) fn narrow(table: &Arc<Sstable>, span: &KeySpan) -> Option<Arc<Sstable
     }));
     let totals = table.totals.zip(table.totals, |number, _| scaled(number, share));
     let totals = TableTotals { blob_bytes: blobs.iter().map(|(_, bytes)| bytes).sum(), ..totals };
-    Some(Arc::new(Sstable { file: table.file.clone(), span, totals, blobs }))
+    // Unless nothing expires, the part may have any share of that.
+    let expiries = table.stats.expiries.clone().filter(|it| it.0.is_empty());
+    let stats = TableStats::new(!blobs.is_empty(), expiries);
+    Some(Arc::new(Sstable { file: table.file.clone(), span, totals, blobs, stats }))
 }
 
 /// Returns the span from the first to the last entry within `span`.

@@ -40,9 +40,14 @@ impl VersionSet {
         self.running.get(position).map(|(job, _)| job.clone())
     }
 
+    /// Returns true if a compaction could start now.
+    pub(crate) fn is_free(&self, job: &Compaction) -> bool {
+        !self.running().any(|other| other.conflicts_with(job))
+    }
+
     /// Registers a compaction that conflicts with no other.
     pub(crate) fn start(&mut self, job: Compaction) -> Arc<Compaction> {
-        assert!(!self.running().any(|other| other.conflicts_with(&job)), "compactions overlap");
+        assert!(self.is_free(&job), "compactions overlap");
         // Only a compaction from one level to the next advances the round through that level.
         if (job.output + 1..L0).contains(&job.top()) {
             let family = self.current.family_index(&job.span.start);
@@ -73,10 +78,13 @@ impl VersionSet {
             for input in inputs.tables() {
                 // Excisions may have narrowed or split the input, and a flush may have put another
                 // table between its parts. The file tells them apart.
-                for part in
-                    run.overlapping(&input.span).filter(|it| it.file.id() == input.file.id())
-                {
+                let taken = input.span.intersect(&job.span);
+                for part in run.overlapping(&taken).filter(|it| it.file.id() == input.file.id()) {
                     next.remove(*height, part);
+                    // The compaction of a range takes only a part of the tables at its bounds.
+                    for rest in excise(part, &job.span) {
+                        next.insert(*height, rest);
+                    }
                 }
             }
         }

@@ -15,7 +15,7 @@ use kiva_base::{IgnorePoison, KeyRange};
 
 use super::gaps;
 use super::memtable::{Memtable, MemtableCursor};
-use crate::limits::L0_RUNS_STOP;
+use crate::limits::{L0_RUNS_STOP, L0_RUNS_URGENT};
 use crate::stats::WriteJob;
 use crate::tree::error::Result;
 use crate::tree::files::output::RunWriter;
@@ -45,6 +45,17 @@ impl Shared {
         self.flush_before(active, &flushing)
     }
 
+    /// Hands the active memtable to the flush thread before it is full, unless flushes or
+    /// compactions are behind.
+    pub(crate) fn flush_early(&self) -> Result<()> {
+        let view = self.views.current();
+        if view.memtables.len() == 1 && view.version.l0_runs() < L0_RUNS_URGENT {
+            self.seal(0, 0)?;
+            self.background.request_flush();
+        }
+        Ok(())
+    }
+
     /// Flushes the memtables with numbers below this one.
     pub(crate) fn flush_before(&self, number: u64, _flushing: &MutexGuard<'_, ()>) -> Result<()> {
         loop {
@@ -66,7 +77,8 @@ impl Shared {
         let threads = (2 * memtable.size() / options.table_bytes) as usize;
         let spans = memtable.partition(threads.clamp(1, options.compaction_threads()));
         let mut tables = Vec::new();
-        let mut excised = deleted_spans(memtable);
+        let deleted = deleted_spans(memtable);
+        let mut excised = deleted.clone();
         for part in self.map_parts(&spans, |span| self.write_tables(memtable, &version, span)) {
             let (written, gaps) = part?;
             tables.extend(written);
@@ -79,6 +91,9 @@ impl Shared {
         // tombstones, and lie in the gaps.
         for span in &excised {
             versions.excise(&mut next, span);
+        }
+        for span in &deleted {
+            next.forget_lost(span);
         }
         versions.add_run(&mut next, tables, options.small_table_bytes());
         // Still under the lock: running compactions would excise the spans.
@@ -110,6 +125,8 @@ impl Shared {
             let end = last.map(|it| &it.span.end).max().filter(|_| is_large);
             let bounds = filled.iter().flat_map(|gap| [&gap.start, &gap.end]);
             output.split_keys = bounds.chain(end).cloned().collect();
+            let beyond = end.map(|end| KeySpan { start: end.clone(), end: family.end.clone() });
+            output.final_spans = filled.iter().cloned().chain(beyond).collect();
             let mut next = MemtableCursor::open(memtable, 0..SeqNo::MAX, &scan);
             while let Some(cursor) = &mut next {
                 let entry = cursor.entry();

@@ -84,7 +84,9 @@ impl Ingestion for TreeIngestion {
         let mut versions = shared.versions.lock().ignore_poison();
         let mut next = VersionBuilder::new(&versions.current);
         for (cf, range) in replaced {
-            versions.excise(&mut next, &KeySpan::of(*cf, range));
+            let span = KeySpan::of(*cf, range);
+            versions.excise(&mut next, &span);
+            next.forget_lost(&span);
         }
         // This removes no entry. It splits the tables that reach across a gap, so that the new ones
         // overlap nothing.
@@ -113,7 +115,10 @@ fn filled_gaps(shared: &Shared, run: &[Arc<Sstable>]) -> Vec<KeySpan> {
 }
 
 fn writer(shared: &Shared) -> RunWriter {
-    RunWriter::new(&shared.store, &shared.views.current().version, WriteJob::Ingestion)
+    let version = &shared.views.current().version;
+    let mut output = RunWriter::new(&shared.store, version, WriteJob::Ingestion);
+    output.final_spans = vec![KeySpan::ALL];
+    output
 }
 
 /// Writes a tombstone for each key in the ranges.

@@ -1,9 +1,12 @@
 //! The durable engine without threads. A test decides when compactions start and end, and so which
 //! levels they meet.
 
+mod dead_entries;
 mod excision;
 mod merge;
 mod model;
+mod quarantine;
+mod space;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -134,6 +137,10 @@ impl SteppedTree {
         self.step(TreeStep::StartCompaction);
         self.step(TreeStep::FinishCompaction(0));
         assert_eq!(self.engine.stats().compactions, before + 1, "no compaction is due");
+    }
+
+    fn settle(&self) {
+        self.engine.settle().expect("runs");
     }
 
     fn get(&self, number: u32) -> Option<Bytes> {

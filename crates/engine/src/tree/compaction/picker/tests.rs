@@ -25,7 +25,8 @@ fn tree(runs: &[(Height, u64, u64)]) -> VersionSet {
                 FileMeta { format: FileFormat::Legacy, size, checksum: 0, span: span.clone() };
             let file = Arc::new(TreeFile { meta, legacy: None, guard: FileGuard::new(&store) });
             let totals = TableTotals { bytes: size, entries: 1, ..TableTotals::default() };
-            version.insert(height, &Arc::new(Sstable { file, span, totals, blobs: Vec::new() }));
+            let (blobs, stats) = Default::default();
+            version.insert(height, &Arc::new(Sstable { file, span, totals, blobs, stats }));
         }
     }
     VersionSet::new(version)

@@ -5,9 +5,14 @@
 //! record   = 01 id size checksum(16) span format              a file, before its first use
 //!          | 02 height span file totals count (blob bytes)*   a table is added
 //!          | 03 height key                                    the table at this key is removed
+//!          | 04 flags [hidden] [count (time bytes)*]          statistics of the last added table
+//!          | 05 count (file span)*                            all lost spans, in place of others
 //! format   = 00 offset size | 01 | 02                         table with its top; blob; legacy
 //! totals   = bytes separable_bytes entries tombstones
+//! flags    = 01 hidden bytes follow + 02 expiries follow + 04 its bytes of blobs are estimated
 //! ```
+//!
+//! Format 4 lacks the records 04 and 05.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,16 +22,28 @@ use bytes::Bytes;
 use crate::tree::files::{FileFormat, FileMeta};
 use crate::tree::format::encoding::{ByteReader, put_key, put_span, put_varints};
 use crate::tree::format::frame::FrameHandle;
+use crate::tree::format::table::stats::{Expiries, TableStats};
 use crate::tree::format::table::{Sstable, TableTotals};
 use crate::tree::span::{KeySpan, family_of};
-use crate::tree::version::Height;
+use crate::tree::version::{Height, LostSpan, TreeFormat};
 
 const FILE: u64 = 1;
 const ADD: u64 = 2;
 const REMOVE: u64 = 3;
+const STATS: u64 = 4;
+const LOST: u64 = 5;
 
-/// Encodes an edit, with the files that are not yet `listed`.
+const HAS_HIDDEN_BYTES: u64 = 0x01;
+const HAS_EXPIRIES: u64 = 0x02;
+const ARE_BLOBS_ESTIMATED: u64 = 0x04;
+
+/// Largest size or count of one table.
+const AMOUNT_MAX: u64 = (1 << 40) - 1;
+
+/// Encodes an edit, with the files that are not yet `listed`, and the lost spans if they change.
 pub(crate) fn encode<'a>(
+    format: TreeFormat,
+    lost: Option<&[LostSpan]>,
     removed: &[(Height, Arc<Sstable>)],
     added: impl Iterator<Item = (Height, &'a Arc<Sstable>)>,
     is_listed: &dyn Fn(u64) -> bool,
@@ -51,8 +68,35 @@ pub(crate) fn encode<'a>(
         for (file, bytes) in &table.blobs {
             put_varints(&mut out, [file.id(), *bytes]);
         }
+        if format == TreeFormat::Current {
+            encode_stats(&table.stats, &mut out);
+        }
+    }
+    if let Some(lost) = lost.filter(|_| format == TreeFormat::Current) {
+        put_varints(&mut out, [LOST, lost.len() as u64]);
+        for LostSpan { span, file } in lost {
+            put_varints(&mut out, [*file]);
+            put_span(&mut out, span);
+        }
     }
     out
+}
+
+fn encode_stats(stats: &TableStats, out: &mut Vec<u8>) {
+    let hidden_bytes = stats.hidden_bytes();
+    let flags = (u64::from(hidden_bytes.is_some()) * HAS_HIDDEN_BYTES)
+        | (u64::from(stats.expiries.is_some()) * HAS_EXPIRIES)
+        | (u64::from(stats.are_blobs_estimated) * ARE_BLOBS_ESTIMATED);
+    put_varints(out, [STATS, flags]);
+    if let Some(bytes) = hidden_bytes {
+        put_varints(out, [bytes.min(AMOUNT_MAX)]);
+    }
+    if let Some(Expiries(steps)) = &stats.expiries {
+        put_varints(out, [steps.len() as u64]);
+        for (time, bytes) in steps {
+            put_varints(out, [*time, *bytes]);
+        }
+    }
 }
 
 fn encode_file(id: u64, meta: &FileMeta, out: &mut Vec<u8>) {
@@ -76,6 +120,7 @@ pub(crate) struct ManifestContent {
     pub(crate) files: BTreeMap<u64, FileMeta>,
     /// Tables by height and first key. Those of one height do not overlap.
     pub(crate) tables: BTreeMap<(Height, Bytes), ListedTable>,
+    pub(crate) lost: Vec<LostSpan>,
 }
 
 /// Table with the ids of its files.
@@ -84,18 +129,30 @@ pub(crate) struct ListedTable {
     pub(crate) file: u64,
     pub(crate) totals: TableTotals,
     pub(crate) blobs: Vec<(u64, u64)>,
+    /// `None` for a table that was added in format 4.
+    pub(crate) stats: Option<TableStats>,
 }
 
 /// Replays a manifest; `None` if it is malformed.
 pub(crate) fn replay(manifest: &[u8]) -> Option<ManifestContent> {
     let mut fields = ByteReader(manifest);
     let mut content = ManifestContent::default();
+    let mut last_added = None;
     while !fields.0.is_empty() {
         match (fields.varint()?, fields.varint()?) {
             (FILE, id) => drop(content.files.insert(id, decode_file(&mut fields)?)),
             (ADD, height) => {
                 let table = decode_table(&mut fields)?;
-                content.tables.insert((height, table.span.start.clone()), table);
+                let place = last_added.insert((height, table.span.start.clone()));
+                content.tables.insert(place.clone(), table);
+            }
+            (STATS, flags) => {
+                let table = content.tables.get_mut(&last_added.take()?)?;
+                table.stats = Some(decode_stats(flags, &mut fields)?);
+            }
+            (LOST, count) => {
+                content.lost =
+                    (0..count).map(|_| decode_lost(&mut fields)).collect::<Option<_>>()?
             }
             (REMOVE, height) => drop(content.tables.remove(&(height, fields.key()?))?),
             _ => return None,
@@ -138,10 +195,31 @@ fn decode_table(fields: &mut ByteReader<'_>) -> Option<ListedTable> {
     let blobs = blobs.collect::<Option<Vec<_>>>().filter(|blobs| blobs.is_sorted())?;
     let blob_bytes = blobs.iter().map(|(_, bytes)| bytes).sum();
     let totals = TableTotals { bytes, blob_bytes, separable_bytes, entries, tombstones };
-    Some(ListedTable { span, file, totals, blobs })
+    Some(ListedTable { span, file, totals, blobs, stats: None })
+}
+
+fn decode_stats(flags: u64, fields: &mut ByteReader<'_>) -> Option<TableStats> {
+    if flags & !(HAS_HIDDEN_BYTES | HAS_EXPIRIES | ARE_BLOBS_ESTIMATED) != 0 {
+        return None;
+    }
+    let mut stats = TableStats::new(flags & ARE_BLOBS_ESTIMATED != 0, None);
+    if flags & HAS_HIDDEN_BYTES != 0 {
+        stats.set_hidden_bytes(Some(amount(fields)?));
+    }
+    if flags & HAS_EXPIRIES != 0 {
+        let steps = (0..fields.size()?).map(|_| Some((fields.varint()?, amount(fields)?)));
+        stats.expiries = Some(Expiries(steps.collect::<Option<_>>()?));
+    }
+    Some(stats)
+}
+
+fn decode_lost(fields: &mut ByteReader<'_>) -> Option<LostSpan> {
+    let file = fields.varint()?;
+    let span = fields.span().filter(|span| span.to_range().is_some())?;
+    Some(LostSpan { span, file })
 }
 
 /// Reads a size or count of one file, which is small enough to be summed.
 fn amount(fields: &mut ByteReader<'_>) -> Option<u64> {
-    fields.varint().filter(|number| *number < 1 << 40)
+    fields.varint().filter(|number| *number <= AMOUNT_MAX)
 }

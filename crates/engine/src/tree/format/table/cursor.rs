@@ -14,6 +14,9 @@ use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::encoding::ByteReader;
 use crate::tree::span::KeySpan;
 
+/// Bytes of filters and indexes for each entry, roughly.
+const INDEX_BYTES_PER_KEY: f64 = 1.5;
+
 /// State that all cursors of a scan share.
 pub(crate) struct ScanState {
     pub(crate) span: KeySpan,
@@ -41,6 +44,8 @@ pub(crate) struct TableCursor {
 struct DataBlocks {
     top: BlockRange,
     index: Option<BlockRange>,
+    /// Size of the current one in the file.
+    frame_len: usize,
 }
 
 /// The entries of a block that a scan has left.
@@ -53,7 +58,7 @@ impl TableCursor {
     /// Opens a cursor at the first entry of the scan; `None` if the table has none.
     pub(crate) fn open(table: &Arc<Sstable>, scan: &mut ScanState) -> Result<Option<Self>> {
         let top = BlockRange::of_index(table.read_top(&mut scan.reader)?, table, scan);
-        let mut blocks = DataBlocks { top, index: None };
+        let mut blocks = DataBlocks { top, index: None, frame_len: 0 };
         let first = blocks.next(table, scan)?;
         Ok(first.map(|(data, position)| Self { table: table.clone(), blocks, data, position }))
     }
@@ -98,6 +103,11 @@ impl TableCursor {
         self.data.block.shared_key(self.position)
     }
 
+    /// Estimates the bytes of the table file that the entry takes.
+    pub(crate) fn file_bytes(&self) -> f64 {
+        self.blocks.frame_len as f64 * self.data.block.share_of(self.position) + INDEX_BYTES_PER_KEY
+    }
+
     /// Returns the value, from its blob file if need be; `None` for a tombstone.
     #[inline]
     pub(crate) fn read_value(&self, reader: &mut BlockReader) -> Result<Option<Bytes>> {
@@ -118,6 +128,7 @@ impl DataBlocks {
             {
                 let handle = table.handle(&mut ByteReader(index.block.value(position).1))?;
                 scan.reader.data_blocks += 1;
+                self.frame_len = handle.len;
                 let mut data =
                     BlockRange::new(scan.reader.block(&table.file, handle)?, table, scan);
                 if let Some(first) = data.next(scan.order) {
@@ -142,7 +153,11 @@ impl BlockRange {
     /// An index has last keys, so the entry after the span may stand for keys within it.
     fn of_index(block: Arc<Block>, table: &Sstable, scan: &ScanState) -> Self {
         let mut range = Self::new(block, table, scan);
-        range.positions.end = (range.positions.end + 1).min(range.block.count());
+        // Unless the span ends with a block. The next one is not read then, and may be damaged.
+        let last = (&scan.span.end).min(&table.span.end).strip_suffix(&[0]);
+        if range.positions.is_empty() || last != Some(range.block.key(range.positions.end - 1)) {
+            range.positions.end = (range.positions.end + 1).min(range.block.count());
+        }
         range
     }
 

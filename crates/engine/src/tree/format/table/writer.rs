@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
 
+use super::stats::{ExpiryCounter, TableStats};
 use super::{Sstable, TableTotals};
 use crate::limits::{BLOCK_SIZE, PARTITION_BLOCKS};
 use crate::stats::WriteJob;
+use crate::tree::Compression;
 use crate::tree::error::Result;
 use crate::tree::files::{FileFormat, FileStore, FrameWriter, TreeFile};
 use crate::tree::format::blob::BlobPointer;
@@ -33,15 +35,24 @@ pub(crate) struct TableWriter {
     /// The unfinished blob file, with its first key.
     blob: Option<(FrameWriter, Vec<u8>)>,
     blobs: SeededMap<u64, (Arc<TreeFile>, u64)>,
+    blob_compression: Compression,
     pointer: Vec<u8>,
+    /// `None` if no pair of the engine expires.
+    expiries: Option<ExpiryCounter>,
 }
 
 impl TableWriter {
-    pub(crate) fn create(store: &Arc<FileStore>, job: WriteJob, first_key: &[u8]) -> Result<Self> {
+    /// Starts a table. The compressions are its own, and that of its blob files.
+    pub(crate) fn create(
+        store: &Arc<FileStore>,
+        job: WriteJob,
+        first_key: &[u8],
+        [compression, blob_compression]: [Compression; 2],
+    ) -> Result<Self> {
         Ok(Self {
             store: store.clone(),
             job,
-            file: FrameWriter::create(store, job)?,
+            file: FrameWriter::create(store, job, compression)?,
             first_key: first_key.to_vec(),
             data: BlockBuilder::default(),
             index: BlockBuilder::default(),
@@ -50,7 +61,9 @@ impl TableWriter {
             totals: TableTotals::default(),
             blob: None,
             blobs: SeededMap::default(),
+            blob_compression,
             pointer: Vec::new(),
+            expiries: store.options.now().map(|_| ExpiryCounter::default()),
         })
     }
 
@@ -61,6 +74,7 @@ impl TableWriter {
 
     /// Adds a value to the table itself, or a tombstone.
     pub(crate) fn add_inline(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        self.count_expiry(key, value, 0);
         let Some(value) = value else {
             self.totals.tombstones += 1;
             return self.add(key, ValueKind::Tombstone, &[]);
@@ -80,7 +94,10 @@ impl TableWriter {
     ) -> Result<()> {
         let (blob, _) = match &mut self.blob {
             Some(blob) => blob,
-            None => self.blob.insert((FrameWriter::create(&self.store, self.job)?, key.to_vec())),
+            None => {
+                let blob = FrameWriter::create(&self.store, self.job, self.blob_compression)?;
+                self.blob.insert((blob, key.to_vec()))
+            }
         };
         let file = blob.id();
         let handle = blob.append(value)?;
@@ -106,6 +123,7 @@ impl TableWriter {
         };
         *bytes += pointer.handle.len as u64;
         self.totals.blob_bytes += pointer.handle.len as u64;
+        self.count_expiry(key, Some(pointer.header), pointer.handle.len);
         self.add(key, ValueKind::Blob, encoded)
     }
 
@@ -121,7 +139,18 @@ impl TableWriter {
         let mut blobs = Vec::from_iter(self.blobs.into_values());
         // Readers find a file by binary search.
         blobs.sort_by_key(|(file, _)| file.id());
-        Ok(Sstable { file, span, totals, blobs })
+        let stats = TableStats::new(false, self.expiries.map(|it| it.finish(totals.bytes)));
+        Ok(Sstable { file, span, totals, blobs, stats })
+    }
+
+    /// Counts an entry with the part of its value that the table has.
+    fn count_expiry(&mut self, key: &[u8], value: Option<&[u8]>, blob_bytes: usize) {
+        if let Some(counter) = &mut self.expiries
+            && let Some(factory) = &self.store.options.compaction_filter
+        {
+            let inline_bytes = key.len() + value.map_or(0, <[u8]>::len);
+            counter.add(&**factory, (key, value), [inline_bytes, blob_bytes]);
+        }
     }
 
     fn add_pointer(&mut self, key: &[u8], pointer: &BlobPointer<'_>) -> Result<()> {
@@ -129,6 +158,7 @@ impl TableWriter {
         encoded.clear();
         pointer.encode(&mut encoded);
         self.totals.blob_bytes += pointer.handle.len as u64;
+        self.count_expiry(key, Some(pointer.header), pointer.handle.len);
         self.add(key, ValueKind::Blob, &encoded)?;
         self.pointer = encoded;
         Ok(())

@@ -1,0 +1,177 @@
+//! A damaged file costs some keys, whose reads fail, and nothing else.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use kiva_base::{ClusterVersion, split_mix};
+use kiva_engine::tree::EngineLoad;
+use kiva_engine::{EngineError, Health};
+
+use super::*;
+
+const KEYS: u32 = 3_000;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+fn quarantining() -> Options {
+    Options { quarantines_damage: true, cache_bytes: 0, ..options() }
+}
+
+fn value(number: u32, generation: u32) -> Bytes {
+    noise(2 * number + generation, if number.is_multiple_of(10) { 2_000 } else { 100 })
+}
+
+/// Returns an engine in which each key has an older value in a lower run.
+fn two_generations(options: Options) -> SteppedTree {
+    let tree = SteppedTree::new(options);
+    for generation in 0..2 {
+        let pairs = Vec::from_iter((0..KEYS).map(|number| (number, value(number, generation))));
+        tree.flush(|batch| put_all(batch, Cf::Default, &pairs));
+    }
+    tree
+}
+
+fn flip_bit(path: &Path, position: u64) {
+    let mut bytes = fs::read(path).expect("reads");
+    let at = (position % bytes.len() as u64) as usize;
+    bytes[at] ^= 1 << (position % 8);
+    fs::write(path, bytes).expect("writes");
+}
+
+fn try_get(tree: &SteppedTree, number: u32) -> Result<Option<Bytes>, EngineError> {
+    tree.engine.snapshot().get(Cf::Default, &key(number))
+}
+
+/// Returns the keys whose reads fail. All others must have their newest value.
+#[track_caller]
+fn unreadable(tree: &SteppedTree) -> Vec<u32> {
+    let fails = |number: &u32| match try_get(tree, *number) {
+        Ok(found) => {
+            assert!(found == Some(value(*number, 1)), "key {number} has a wrong value");
+            false
+        }
+        Err(error) => {
+            assert!(error.is_damage(), "{error}");
+            true
+        }
+    };
+    (0..KEYS).filter(fails).collect()
+}
+
+#[test]
+fn any_flipped_bit_gives_no_wrong_value_and_heals_with_the_replaced_range() {
+    let mut losses = 0;
+    for mut seed in 0..30 {
+        let tree = two_generations(quarantining());
+        let files = tree.engine.client_files();
+        let file = &files[split_mix::next(&mut seed) as usize % files.len()];
+        flip_bit(file, split_mix::next(&mut seed));
+        unreadable(&tree);
+        // A compaction meets what the reads have not.
+        let _ = tree.engine.compact_range(Cf::Default, &KeyRange::ALL);
+        tree.settle();
+        let lost = unreadable(&tree);
+        let tree = SteppedTree::open(tree.close(), quarantining());
+        tree.engine.compact().expect("the rest is readable");
+        assert_eq!(unreadable(&tree), lost, "also after a restart and a compaction");
+        assert_eq!(tree.engine.health(), Health::Good);
+        let ranges = tree.engine.lost_ranges();
+        let is_listed = |number: &u32| ranges.iter().any(|it| it.range.contains(&key(*number)));
+        assert_eq!(Vec::from_iter((0..KEYS).filter(is_listed)), lost);
+        let mut scan = tree.engine.snapshot().iter(Cf::Default, &KeyRange::ALL, Order::Reverse);
+        let scanned = std::iter::from_fn(|| scan.next().transpose());
+        assert_eq!(scanned.collect::<Result<Vec<_>, _>>().is_err(), !ranges.is_empty());
+        losses += usize::from(!lost.is_empty());
+
+        let all = Vec::from_iter((0..KEYS).map(|number| (number, value(number, 1))));
+        tree.replace(0..u32::MAX, &all);
+        assert_eq!(tree.scan(), all);
+        assert_eq!(tree.engine.lost_ranges(), []);
+    }
+    assert!(losses >= 10, "{losses}");
+}
+
+#[test]
+fn a_lost_key_can_be_written_again_and_a_lost_range_deleted() {
+    let tree = two_generations(quarantining());
+    tree.engine.compact().expect("compacts");
+    for file in tree.engine.client_files() {
+        flip_bit(&file, 20_000);
+    }
+    unreadable(&tree);
+    tree.settle();
+    let lost = unreadable(&tree);
+    assert!((1..KEYS as usize / 10).contains(&lost.len()), "{lost:?}");
+    tree.write(|batch| batch.put(Cf::Default, &key(lost[0]), &value(lost[0], 1)));
+    assert_eq!(unreadable(&tree), lost[1..]);
+    tree.flush(|batch| batch.delete_range(Cf::Default, &KeyRange::ALL));
+    tree.settle();
+    assert_eq!((tree.engine.lost_ranges(), tree.numbers()), (vec![], vec![]));
+}
+
+#[test]
+fn the_scrub_finds_cold_damage_within_its_interval_and_keeps_its_pace() {
+    let tree = SteppedTree::new(Options { scrub_interval: 8 * DAY, ..quarantining() });
+    tree.ingest(&pairs(0..4_000, 3_000));
+    let files = tree.engine.client_files();
+    let scrub = |days| tree.step(TreeStep::Maintain(EngineLoad::Busy, days * DAY));
+    scrub(2);
+    let stats = tree.engine.stats();
+    let share = stats.scrubbed_bytes as f64 / stats.file_bytes as f64;
+    assert!((0.2..0.3).contains(&share), "{share}");
+    let largest = files.iter().max_by_key(|file| fs::metadata(file).expect("exists").len());
+    flip_bit(largest.expect("has files"), 100_000);
+    for _ in 0..9 {
+        scrub(1);
+        tree.step(TreeStep::ServeReports);
+    }
+    let lost = tree.engine.lost_ranges();
+    assert_eq!((lost.len(), Some(&lost[0].path)), (1, largest));
+    assert_eq!(tree.engine.stats().damaged_files, 1);
+}
+
+#[test]
+fn a_salvage_names_the_keys_of_a_missing_file_and_gives_up_only_the_accepted_ones() {
+    let tree = SteppedTree::new(quarantining());
+    tree.ingest(&pairs(0..100, 100));
+    let missing = tree.engine.client_files().remove(0);
+    tree.ingest(&pairs(100..200, 100));
+    let directory = tree.close();
+    fs::remove_file(&missing).expect("removes");
+    let refusal = TreeEngine::open(directory.path(), quarantining()).expect_err("lacks a file");
+    assert!(refusal.is_damage(), "{refusal}");
+
+    let engine = TreeEngine::open_for_salvage(directory.path(), options()).expect("opens");
+    let lost = engine.verify(&mut |_| ()).expect("reads");
+    assert!(lost.len() == 1 && lost[0].path == missing, "{lost:?}");
+    assert!([0, 99].map(key).iter().all(|key| lost[0].range.contains(key)));
+    assert!(!lost[0].range.contains(&key(100)));
+    engine.salvage(&[key_range(0..50)]).expect("salvages");
+    drop(engine);
+
+    let tree = SteppedTree::open(directory, quarantining());
+    assert_eq!(tree.get(49), None);
+    assert!(try_get(&tree, 50).is_err());
+    assert_eq!(tree.get(100), Some(noise(100, 100)));
+}
+
+#[test]
+fn nothing_is_given_up_of_the_own_records_nor_in_the_format_of_version_4() {
+    for (cf, version) in [(Cf::Local, 5), (Cf::Default, 4)] {
+        let tree = SteppedTree::legacy(quarantining());
+        tree.engine.upgrade_format_for(ClusterVersion(version)).expect("upgrades");
+        tree.flush(|batch| put_all(batch, cf, &pairs(0..500, 100)));
+        let tables = tree.directory.path().join("tree/tables");
+        let file = fs::read_dir(tables).expect("lists").next().expect("has a table");
+        flip_bit(&file.expect("lists").path(), 10_000);
+        assert!(tree.engine.compact_range(cf, &KeyRange::ALL).is_err_and(|it| it.is_damage()));
+        // The store stops without its own records, and waits for the upgrade with the others.
+        assert_eq!(tree.engine.settle().is_err(), cf == Cf::Local);
+        assert_eq!(tree.engine.lost_ranges(), []);
+        if cf == Cf::Default {
+            tree.engine.upgrade_format().expect("upgrades");
+            tree.settle();
+            assert_eq!(tree.engine.lost_ranges().len(), 1);
+        }
+    }
+}
