@@ -168,7 +168,7 @@ write_command!(PessimisticLock, |view, this| match check_start_ts(this.start_ts,
     Err(error) => Outcome::refused(error),
 });
 write_command!(Commit, |view, this| {
-    let outcome = kiva_txn::commit(view.snapshot, this)?;
+    let outcome = kiva_txn::commit_for_version(view.snapshot, this, view.cluster_version)?;
     match (&outcome.reply, check_start_ts(this.start_ts, view)) {
         // The transaction may be committed, and its records removed by garbage collection.
         (Err(KeyError::TxnLockNotFound { .. }), Err(error)) => Outcome::refused(error),

@@ -113,7 +113,7 @@ impl<'a> CommitBatch<'a> {
             Err(refusal) => return Ok(Err(refusal)),
         };
         for (key, change) in changes {
-            self.write(key, change, start_ts, commit_ts);
+            self.write(key, change, start_ts, commit_ts)?;
         }
         Ok(Ok(commit_ts))
     }
@@ -203,7 +203,13 @@ impl<'a> CommitBatch<'a> {
         Ok(state.value.insert(value).clone())
     }
 
-    fn write(&mut self, key: &Key, change: KeyChange, start_ts: Timestamp, commit_ts: Timestamp) {
+    fn write(
+        &mut self,
+        key: &Key,
+        change: KeyChange,
+        start_ts: Timestamp,
+        commit_ts: Timestamp,
+    ) -> Result<(), TxnError> {
         let state = self.keys.get_mut(key).expect("all keys of the request are loaded");
         let write = match &change {
             KeyChange::Put(value) => self.writer.record_of_put(&state.encoded, start_ts, value),
@@ -211,7 +217,11 @@ impl<'a> CommitBatch<'a> {
             KeyChange::Lock => Write::new(WriteKind::Lock, start_ts, None),
         };
         // The timestamp is above all records of the key, so it overlaps no rollback.
-        self.writer.put_write(&state.encoded, commit_ts, &write);
+        match state.value {
+            None => self.writer.put_commit(&self.reader, (&state.encoded, commit_ts), write)?,
+            // It may come from this batch, which the snapshot lacks.
+            Some(_) => self.writer.put_write(&state.encoded, commit_ts, &write),
+        }
         state.newest = (commit_ts, start_ts);
         state.commits.insert(start_ts, commit_ts);
         match change {
@@ -219,6 +229,7 @@ impl<'a> CommitBatch<'a> {
             KeyChange::Delete => state.value = Some(None),
             KeyChange::Lock => {}
         }
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use kiva_api::store::Commit;
 use kiva_base::error::{KeyError, LockKind};
-use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_base::{ClusterVersion, EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::flaw::{self, TxnFlaw};
@@ -37,8 +37,17 @@ pub fn commit(
     view: &dyn EngineSnapshot,
     request: &Commit,
 ) -> Result<Outcome<KeyResult<Timestamp>>, TxnError> {
+    commit_for_version(view, request, ClusterVersion::CURRENT)
+}
+
+/// Like [`commit`], with records that a cluster of this version can read.
+pub fn commit_for_version(
+    view: &dyn EngineSnapshot,
+    request: &Commit,
+    version: ClusterVersion,
+) -> Result<Outcome<KeyResult<Timestamp>>, TxnError> {
     let reader = MvccReader::new(view);
-    let mut writer = MvccWriter::new();
+    let mut writer = MvccWriter::for_version(version);
     let mut actual_commit_ts = request.commit_ts;
     for key in request.keys.iter().collect::<BTreeSet<_>>() {
         let committed = commit_key(&reader, &mut writer, key, request.start_ts, request.commit_ts)?;
@@ -108,7 +117,7 @@ pub(crate) fn commit_key(
         // commit timestamps may be calculated, or made up by a client.
         write.has_overlapped_rollback =
             lock.rollbacks.contains(&commit_ts) || reader.record_at(&encoded, commit_ts)?.is_some();
-        writer.put_write(&encoded, commit_ts, &write);
+        writer.put_commit(reader, (&encoded, commit_ts), write)?;
     }
     lock.release(&encoded, writer);
     Ok(Ok(commit_ts))

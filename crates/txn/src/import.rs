@@ -1,14 +1,15 @@
 //! Import: writes committed versions directly, without locks and without a conflict check.
 //!
 //! The client guarantees that no transaction uses the keys meanwhile: TiDB fills an index that is
-//! not public yet, or an empty table. The batch depends on the request alone, so a repetition
-//! writes the same records again.
+//! not public yet, or an empty table. A repetition writes the same records again.
 
 use bytes::Bytes;
-use kiva_base::{ClusterVersion, EncodedKey, Key, Timestamp, codec};
-use kiva_engine::WriteBatch;
+use kiva_base::{ClusterVersion, EncodedKey, Feature, Key, KeyRange, Timestamp, codec};
+use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 
 use crate::limits::NARROW_VALUE_SIZE_MAX;
+use crate::outcome::TxnError;
+use crate::reader::{MvccReader, end_of_records};
 use crate::requirements::Requirements;
 use crate::write::{Write, WriteKind};
 use crate::writer::MvccWriter;
@@ -41,16 +42,50 @@ impl Requirements for WriteVersions {
 }
 
 /// Returns the batch with the versions.
-pub fn write_versions(request: &WriteVersions, version: ClusterVersion) -> WriteBatch {
+pub fn write_versions(
+    view: &dyn EngineSnapshot,
+    request: &WriteVersions,
+    version: ClusterVersion,
+) -> Result<WriteBatch, TxnError> {
     let WriteVersions { start_ts, commit_ts, ref pairs } = *request;
     let mut writer = MvccWriter::for_version(version);
+    let may_be_skipped = version.allows(Feature::LastChange) && has_records(view, request)?;
     for (key, value) in pairs {
         let key = key.encode();
+        if may_be_skipped {
+            raise_last_changes(&MvccReader::new(view), &mut writer, &key, commit_ts)?;
+        }
         let write = match value {
             Some(value) => writer.record_of_put(&key, start_ts, value),
             None => Write::new(WriteKind::Delete, start_ts, None),
         };
         writer.put_write(&key, commit_ts, &write);
     }
-    writer.into_batch()
+    Ok(writer.into_batch())
+}
+
+/// Returns true if there is a write record in the range of the keys, which is mostly new.
+fn has_records(view: &dyn EngineSnapshot, request: &WriteVersions) -> Result<bool, TxnError> {
+    let bounds = request.pairs.first().zip(request.pairs.last());
+    let range = bounds.and_then(|((first, _), (last, _))| {
+        KeyRange::new(first.encode().0, end_of_records(last.encode().as_bytes()))
+    });
+    let Some(range) = range else { return Ok(false) };
+    Ok(view.iter(Cf::Write, &range, Order::Forward).next_key()?.is_some())
+}
+
+/// Corrects the newer lock-only commits of a key that would let reads skip a version.
+fn raise_last_changes(
+    reader: &MvccReader<'_>,
+    writer: &mut MvccWriter,
+    key: &EncodedKey,
+    version_ts: Timestamp,
+) -> Result<(), TxnError> {
+    let mut records = reader.records(key, Timestamp::MAX);
+    while let Some((commit_ts, write)) = records.next()?.filter(|(ts, _)| *ts > version_ts) {
+        if write.last_change.is_some_and(|ts| ts < version_ts) {
+            writer.put_write(key, commit_ts, &Write { last_change: Some(version_ts), ..write });
+        }
+    }
+    Ok(())
 }

@@ -167,7 +167,7 @@ pub use buffer_batch_get::buffer_batch_get;
 pub use check_secondaries::check_secondaries;
 pub use check_status::check_status;
 pub use cleanup::cleanup;
-pub use commit::commit;
+pub use commit::{commit, commit_for_version};
 pub use duplicates::{Duplicate, FindDuplicates, FoundDuplicates, find_duplicates};
 pub use flashback::{FindOldValues, OldValues, find_old_values};
 pub use get::get;

@@ -13,6 +13,7 @@ use kiva_base::{EncodedKey, Key, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 
 use crate::classify::is_txn_record;
+use crate::limits::STEPS_BEFORE_SEEK;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::record::ValueFamily;
@@ -115,8 +116,31 @@ impl<'a> MvccReader<'a> {
             if write.is_data() {
                 return Ok(Some((commit_ts, write)));
             }
+            match write.last_change.filter(|ts| *ts < commit_ts) {
+                Some(Timestamp::ZERO) => break,
+                Some(last_change) => records = self.records(key, last_change),
+                None => {}
+            }
         }
         Ok(None)
+    }
+
+    /// Returns the [last change](Write::last_change) for a lock-only commit, unless it is so near
+    /// that steps cost less than a seek.
+    pub(crate) fn distant_last_change(
+        &self,
+        key: &EncodedKey,
+        commit_ts: Timestamp,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let mut records = self.records(key, commit_ts);
+        for _ in 0..STEPS_BEFORE_SEEK {
+            match records.next()? {
+                Some((_, Write { last_change: Some(ts), .. })) => return Ok(Some(ts)),
+                Some((_, write)) if !write.is_data() => {}
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(self.newest_data(key, commit_ts)?.map(|(ts, _)| ts).unwrap_or_default()))
     }
 
     /// Returns the newest put or delete, given the [newest record](Self::newest_record), which

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_api::store::TxnDecision;
-use kiva_base::{EncodedKey, Key, KeyRange, Timestamp};
+use kiva_base::{ClusterVersion, EncodedKey, Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::commit::{check_commit_ts, commit_key};
@@ -85,7 +85,8 @@ pub fn resolve(
     request: &Resolve,
 ) -> Result<Outcome<KeyResult<()>>, TxnError> {
     let reader = MvccReader::new(view);
-    let mut writer = MvccWriter::new();
+    // It moves values from locks to records as they are, and needs no newer format.
+    let mut writer = MvccWriter::for_version(ClusterVersion::OLDEST);
     let mut resolved_locks = BTreeSet::new();
     for lock in &request.locks {
         if !resolved_locks.insert((&lock.key, lock.start_ts)) {

@@ -8,6 +8,7 @@
 //!         flags(1)
 //!         start_ts(8)         big-endian
 //!         [ length(1) value ] flag 0x01: short value of a put
+//!         [ last_change(8) ]  flag 0x20: of a lock-only commit
 //!
 //! flags:  0x02  overlapped rollback: the transaction that started at the commit timestamp of
 //!               this record is rolled back on this key
@@ -37,6 +38,7 @@ const HAS_OVERLAPPED_ROLLBACK: u8 = 0x02;
 const IS_PROTECTED: u8 = 0x04;
 const IN_VALUE_FAMILY: u8 = 0x08;
 const IS_WIDE: u8 = 0x10;
+const HAS_LAST_CHANGE: u8 = 0x20;
 
 /// Bytes of a record before its short value.
 const HEAD_SIZE: usize = 12;
@@ -62,6 +64,9 @@ pub struct Write {
     pub has_overlapped_rollback: bool,
     /// Set for a rollback that must not be collapsed into a newer one.
     pub is_protected: bool,
+    /// Timestamp since which the key has had no put or delete up to this record; zero if it never
+    /// had one. Set only for a lock-only commit above many others, which reads then skip.
+    pub last_change: Option<Timestamp>,
 }
 
 /// Kind of a write record.
@@ -87,6 +92,7 @@ impl Write {
             value_family: ValueFamily::default(),
             has_overlapped_rollback: false,
             is_protected: false,
+            last_change: None,
         }
     }
 
@@ -138,6 +144,7 @@ impl Write {
         set(IS_WIDE, is_wide(self.short_value.as_ref()));
         set(HAS_OVERLAPPED_ROLLBACK, self.has_overlapped_rollback);
         set(IS_PROTECTED, self.is_protected);
+        set(HAS_LAST_CHANGE, self.last_change.is_some());
         set(IN_VALUE_FAMILY, self.has_long_value() && self.value_family == ValueFamily::Value);
         assert!(
             flags & allowed_flags(self.kind) == flags,
@@ -151,6 +158,9 @@ impl Write {
         put_timestamp(self.start_ts, &mut out);
         if let Some(value) = &self.short_value {
             put_short_value(value, &mut out);
+        }
+        if let Some(last_change) = self.last_change {
+            put_timestamp(last_change, &mut out);
         }
         out
     }
@@ -180,6 +190,9 @@ impl Write {
         let start_ts = fields.timestamp("the start timestamp of a write record")?;
         let short_value =
             has(HAS_SHORT_VALUE).then(|| fields.short_value(has(IS_WIDE))).transpose()?;
+        let last_change =
+            has(HAS_LAST_CHANGE).then(|| fields.timestamp("the last change of a key"));
+        let last_change = last_change.transpose()?;
         fields.finish("the end of a write record")?;
         let is_long = kind == WriteKind::Put && short_value.is_none();
         Ok(Self {
@@ -189,6 +202,7 @@ impl Write {
             short_value,
             has_overlapped_rollback: has(HAS_OVERLAPPED_ROLLBACK),
             is_protected: has(IS_PROTECTED),
+            last_change,
         })
     }
 }
@@ -196,7 +210,8 @@ impl Write {
 const fn allowed_flags(kind: WriteKind) -> u8 {
     match kind {
         WriteKind::Put => HAS_SHORT_VALUE | IS_WIDE | HAS_OVERLAPPED_ROLLBACK | IN_VALUE_FAMILY,
-        WriteKind::Delete | WriteKind::Lock => HAS_OVERLAPPED_ROLLBACK,
+        WriteKind::Delete => HAS_OVERLAPPED_ROLLBACK,
+        WriteKind::Lock => HAS_OVERLAPPED_ROLLBACK | HAS_LAST_CHANGE,
         WriteKind::Rollback => IS_PROTECTED,
     }
 }

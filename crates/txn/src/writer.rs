@@ -6,6 +6,8 @@ use kiva_engine::{Cf, WriteBatch};
 
 use crate::limits::{NARROW_VALUE_SIZE_MAX, SHORT_VALUE_SIZE_MAX};
 use crate::lock::Lock;
+use crate::outcome::TxnError;
+use crate::reader::MvccReader;
 use crate::record::ValueFamily;
 use crate::write::{Write, WriteKind};
 
@@ -83,6 +85,21 @@ impl MvccWriter {
     /// Writes or replaces the record at this timestamp.
     pub fn put_write(&mut self, key: &EncodedKey, commit_ts: Timestamp, write: &Write) {
         self.batch.put(Cf::Write, &key.append_ts(commit_ts), &write.encode());
+    }
+
+    /// Writes the newest commit record of a key, which `reader` must show with all its puts and
+    /// deletes.
+    pub(crate) fn put_commit(
+        &mut self,
+        reader: &MvccReader<'_>,
+        (key, commit_ts): (&EncodedKey, Timestamp),
+        mut write: Write,
+    ) -> Result<(), TxnError> {
+        if write.kind == WriteKind::Lock && self.version.allows(Feature::LastChange) {
+            write.last_change = reader.distant_last_change(key, commit_ts)?;
+        }
+        self.put_write(key, commit_ts, &write);
+        Ok(())
     }
 
     /// Deletes the record at this timestamp.

@@ -49,7 +49,8 @@ impl WriteCommand for WriteVersions {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
-        Ok(Outcome { batch: kiva_txn::write_versions(self, view.cluster_version), reply: () })
+        let batch = kiva_txn::write_versions(view.snapshot, self, view.cluster_version)?;
+        Ok(Outcome { batch, reply: () })
     }
 }
 

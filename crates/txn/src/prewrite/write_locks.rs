@@ -219,7 +219,6 @@ impl AcceptedMutation<'_> {
         let is_free = request.for_update_ts.is_zero() && !request.skip_constraint_check;
         write.has_overlapped_rollback =
             !is_free && reader.record_at(&self.key, commit_ts)?.is_some();
-        writer.put_write(&self.key, commit_ts, &write);
-        Ok(())
+        writer.put_commit(reader, (&self.key, commit_ts), write)
     }
 }

@@ -217,7 +217,10 @@ impl<'a> Scanner<'a> {
             if write.is_data() && commit_ts <= self.mode.version {
                 return Ok(Some(write));
             }
-            self.records.advance()?;
+            match write.last_change.filter(|ts| *ts < commit_ts) {
+                Some(last_change) => self.records.seek(self.encoded().append_ts(last_change))?,
+                None => self.records.advance()?,
+            }
         }
         Ok(None)
     }

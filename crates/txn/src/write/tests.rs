@@ -93,6 +93,8 @@ fn writes() -> impl Strategy<Value = Write> {
             short_value: value.filter(|_| kind == WriteKind::Put).map(Bytes::from),
             has_overlapped_rollback: flag && kind != WriteKind::Rollback,
             is_protected: flag && kind == WriteKind::Rollback,
+            last_change: (is_in_value_family && kind == WriteKind::Lock)
+                .then_some(Timestamp(start_ts / 2)),
         },
     )
 }

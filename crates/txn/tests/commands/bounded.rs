@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Iter, Order, WriteBatch};
 use kiva_txn::limits::{
@@ -424,4 +424,70 @@ fn long_values_among_many_versions_are_found() {
         }
         assert_eq!(scan_at(&view, order, version), expected, "{order:?} at {version}");
     }
+}
+
+/// Commits a transaction that only locks key 0, at the timestamp after its start.
+fn commit_lock_only(engine: &MemoryEngine, start_ts: u64, version: ClusterVersion) {
+    let key = numbered_key(0);
+    let mut writer = MvccWriter::new();
+    let kind = kiva_base::error::LockKind::Lock;
+    writer.put_lock(&key.encode(), &Lock::new(kind, key.clone(), Timestamp(start_ts), 3_000));
+    engine.write(&writer.into_batch()).unwrap();
+    let start_ts = Timestamp(start_ts);
+    let request = Commit { keys: vec![key], start_ts, commit_ts: start_ts.next() };
+    let outcome = commit_for_version(&*engine.snapshot(), &request, version).unwrap();
+    assert_eq!(outcome.reply, Ok(start_ts.next()));
+    engine.write(&outcome.batch).unwrap();
+}
+
+/// Reads key 0 by a get and by scans in both directions. Returns the value, and the most steps.
+fn read_every_way(engine: &MemoryEngine, version: u64) -> (Option<Bytes>, usize) {
+    let view = CountingSnapshot::of(engine);
+    let request = Get { key: numbered_key(0), version: Timestamp(version) };
+    let value = get(&view, &request, &ReadRules::default()).unwrap().unwrap();
+    let expected = value.clone().map(|value| Pair::Value {
+        key: numbered_key(0),
+        value,
+        commit_ts: Timestamp::ZERO,
+    });
+    let steps = [Order::Forward, Order::Reverse].map(|order| {
+        let view = CountingSnapshot::of(engine);
+        assert_eq!(scan_at(&view, order, version), expected.as_slice(), "{order:?}");
+        view.steps()
+    });
+    (value, steps.into_iter().fold(view.steps(), usize::max))
+}
+
+#[test]
+fn lock_only_commits_are_skipped_from_their_cluster_version_on() {
+    for has_value in [false, true] {
+        let engine = engine_with_versions(has_value.into(), 0, 0);
+        let value = has_value.then(|| Bytes::from("v"));
+        for start_ts in (10..1_000).step_by(2) {
+            commit_lock_only(&engine, start_ts, ClusterVersion(4));
+        }
+        let (found, steps) = read_every_way(&engine, 5_000);
+        assert!(found == value && steps > 490, "{steps}");
+        for start_ts in (1_000..2_000).step_by(2) {
+            commit_lock_only(&engine, start_ts, ClusterVersion::CURRENT);
+        }
+        for version in [1_001, 1_500, 5_000] {
+            let (found, steps) = read_every_way(&engine, version);
+            assert!(found == value && steps <= 4 * STEPS_BEFORE_SEEK, "{version}: {steps}");
+        }
+    }
+}
+
+#[test]
+fn a_version_that_is_imported_between_lock_only_commits_is_not_skipped() {
+    let engine = engine_with_versions(1, 0, 0);
+    for start_ts in (10..400).step_by(4) {
+        commit_lock_only(&engine, start_ts, ClusterVersion::CURRENT);
+    }
+    let pairs = vec![(numbered_key(0), Some(Bytes::from("imported")))];
+    let request = WriteVersions { start_ts: Timestamp(200), commit_ts: Timestamp(201), pairs };
+    let batch = write_versions(&*engine.snapshot(), &request, ClusterVersion::CURRENT).unwrap();
+    engine.write(&batch).unwrap();
+    assert_eq!(read_every_way(&engine, 200).0, Some(Bytes::from("v")));
+    assert_eq!(read_every_way(&engine, 5_000).0, Some(Bytes::from("imported")));
 }
