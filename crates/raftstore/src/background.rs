@@ -54,7 +54,7 @@ impl BackgroundTask {
                     Err(error) => {
                         // The store can still serve its other regions.
                         let region_id = region.get();
-                        tracing::error!(region_id, %error, "failed to read a replica: replace it");
+                        tracing::error!(region_id, %error, "failed to read a replica");
                         ApplyResult::NoResult
                     }
                 })
@@ -90,7 +90,11 @@ impl BackgroundTask {
                 Ok(ApplyResult::Notify(log.id(), Box::new(done)))
             }
             Self::CheckSplit { region, version, range, bounds, boundary } => {
-                let measured = find_split_keys(&*engine.snapshot(), &range, &bounds, boundary)?;
+                let measured = match find_split_keys(&*engine.snapshot(), &range, &bounds, boundary)
+                {
+                    Err(error) if error.is_damage() => None,
+                    measured => Some(measured?),
+                };
                 Ok(ApplyResult::SplitChecked { region, version, measured })
             }
             Self::Notify { region, message, flush_first } => {

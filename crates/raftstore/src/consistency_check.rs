@@ -18,7 +18,8 @@
 //! 4. A divergent leader first transfers leadership, and tells the new leader
 //!    ([`ConsistencyMsg::Divergent`]).
 //!
-//! A replica whose log has lost an entry that it still needs reports itself as divergent.
+//! A replica reports itself as divergent if it has keys in a [lost
+//! range](kiva_engine::Engine::lost_ranges), or if its log has lost an entry that it still needs.
 //!
 //! Without a majority, as in a group of two, the divergence is only logged.
 //!

@@ -249,3 +249,7 @@ pub const LOG_DELETE_BURST: u64 = 8;
 /// Pause after each further one. Deleting gigabytes at once, as after giving up on a slow follower,
 /// delays all syncs where the file system discards blocks.
 pub const LOG_DELETE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Election timeouts for which a leader keeps its last follower although that is damaged: enough to
+/// add a replica of the usual size.
+pub const LAST_FOLLOWER_ELECTION_TIMEOUTS: u32 = 60;

@@ -115,6 +115,11 @@ impl RegionRanges {
         self.lock().conflicting_region(region, range)
     }
 
+    /// Returns the regions that own keys of `range`.
+    pub(crate) fn owners_of(&self, range: &KeyRange) -> Vec<RegionId> {
+        self.lock().owners_of(range).collect()
+    }
+
     /// Returns the region that starts at `key`.
     pub(crate) fn region_starting_at(&self, key: &Bytes) -> Option<RegionId> {
         let table = self.lock();
@@ -148,11 +153,15 @@ impl RegionRanges {
 
 impl RangeTable {
     fn conflicting_region(&self, region: RegionId, range: &KeyRange) -> Option<RegionId> {
+        self.owners_of(range).find(|owner| *owner != region)
+    }
+
+    fn owners_of(&self, range: &KeyRange) -> impl Iterator<Item = RegionId> {
         let from = Bound::Excluded((false, range.start().clone()));
         let behind = self.by_end.range((from, Bound::Unbounded));
-        let mut inside =
+        let inside =
             behind.take_while(|(_, (start, _))| range.end().is_empty() || start < range.end());
-        inside.find_map(|(_, (_, holder))| (*holder != region).then_some(*holder))
+        inside.map(|(_, (_, owner))| *owner)
     }
 
     fn set(&mut self, region: RegionId, ranges: &[KeyRange]) {

@@ -1,9 +1,11 @@
 //! Regions of a store, as seen by all of its threads.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
 use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, Timestamp};
+use kiva_engine::Engine;
 use kiva_raftlog::slow_store::SlowStoreDetector;
 
 use crate::consistency_check::ConsistencyStats;
@@ -66,6 +68,22 @@ impl RegionRegistry {
         let awake = delegates.values().filter(|it| !it.is_hibernating()).map(|it| it.info());
         let leaderless = awake.filter(|it| it.leader.is_none() && !it.region.peers.is_empty());
         leaderless.map(|info| info.region.id).collect()
+    }
+
+    /// Returns the regions that have keys in a lost range of the engine.
+    pub(crate) fn damaged(&self, engine: &dyn Engine) -> BTreeSet<RegionId> {
+        let mut damaged = BTreeSet::new();
+        for lost in engine.lost_ranges() {
+            // A region also owns the range of a snapshot that is about to replace the damage.
+            let has_keys = |region: &RegionId| {
+                let info = self.get(*region).map(|delegate| delegate.info());
+                info.is_some_and(|it| {
+                    !it.region.peers.is_empty() && it.region.range.overlaps(&lost.range)
+                })
+            };
+            damaged.extend(self.ranges.owners_of(&lost.range).into_iter().filter(has_keys));
+        }
+        damaged
     }
 
     /// Returns the smallest safe timestamp of the regions that overlap `range`. Ignores hibernating

@@ -141,6 +141,11 @@ impl Router {
         self.shared.regions.leaderless()
     }
 
+    /// Returns the regions whose local replica has lost keys to a damaged file, by id.
+    pub fn damaged_regions(&self) -> Vec<RegionId> {
+        Vec::from_iter(self.shared.regions.damaged(&*self.shared.engine))
+    }
+
     /// Returns the read delegate of a region; `None` without a local peer.
     pub fn read_delegate(&self, region: RegionId) -> Option<Arc<ReadDelegate>> {
         self.shared.regions.get(region)

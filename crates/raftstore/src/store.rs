@@ -35,7 +35,7 @@ mod recovery;
 mod safe_ts;
 mod slow_disk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -113,6 +113,8 @@ pub struct StoreLoop {
     /// Ticks until the next consistency check, and the region checked last.
     ticks_until_check: u64,
     last_checked: Option<RegionId>,
+    /// Regions of the store that had lost keys to a damaged file at the last tick.
+    damaged: BTreeSet<RegionId>,
     out: Outbox,
 }
 
@@ -176,6 +178,7 @@ impl StoreLoop {
             confirmed_safe_ts: Vec::new(),
             ticks_until_check,
             last_checked: None,
+            damaged: BTreeSet::new(),
             out: Outbox::default(),
         }
     }
@@ -259,6 +262,7 @@ impl StoreLoop {
         if late > 0 {
             self.end_ticks(late.min(CATCH_UP_TICKS_MAX));
             self.request_timestamp(late, now);
+            self.check_damage();
         }
     }
 

@@ -1,11 +1,13 @@
 //! Engine for tests that count its operations, stall it, crash it or watch its calls.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use kiva_base::KeyRange;
+use kiva_base::{IgnorePoison, KeyRange};
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
+use kiva_engine::{
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Size, WriteBatch,
+};
 
 /// Memory engine under the control of a test. A clone is another handle to the same engine.
 #[derive(Clone, Default)]
@@ -26,6 +28,7 @@ struct EngineControls {
     /// Number of the operation that fails; zero for none.
     failing_operation: AtomicU64,
     is_stalled: AtomicBool,
+    lost: Mutex<Vec<KeyRange>>,
 }
 
 /// Call of a [watched](TestEngine::watched) engine.
@@ -76,6 +79,11 @@ impl TestEngine {
     /// Begins or ends a write stall. A write during the stall panics: it would block its thread.
     pub fn set_stalled(&self, is_stalled: bool) {
         self.controls.is_stalled.store(is_stalled, Ordering::SeqCst);
+    }
+
+    /// Sets the ranges that the engine reports as lost. They stay readable.
+    pub fn set_lost(&self, ranges: &[KeyRange]) {
+        *self.controls.lost.lock().ignore_poison() = ranges.to_vec();
     }
 
     fn is_stalled(&self) -> bool {
@@ -139,6 +147,13 @@ impl Engine for TestEngine {
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
         if self.hides_sizes { Size::default() } else { self.memory.approximate_size(cf, range) }
+    }
+
+    fn lost_ranges(&self) -> Vec<LostRange> {
+        let lost = self.controls.lost.lock().ignore_poison().clone();
+        lost.into_iter()
+            .map(|range| LostRange { cf: Cf::Default, range, path: "7".into() })
+            .collect()
     }
 
     fn health(&self) -> Health {

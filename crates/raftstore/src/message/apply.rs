@@ -80,8 +80,8 @@ pub enum ApplyResult {
         region: RegionId,
         /// Version of the checked range.
         version: u64,
-        /// Size and split keys.
-        measured: SplitCheckResult,
+        /// Size and split keys; `None` if the region has a damaged file.
+        measured: Option<SplitCheckResult>,
     },
     /// Digest of a region as of an entry.
     DigestComputed {

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kiva_base::{IgnorePoison, Peer, PeerId};
+use kiva_base::{IgnorePoison, Peer, PeerId, PeerRole};
 use kiva_engine::Size;
 use kiva_raft::{Index, Proposed};
 
 use super::PeerFsm;
 use crate::command::{LogCommand, PeerChange};
 use crate::consistency_check::{ConsistencyMsg, ConsistencyResult, ConsistencyStats, evaluate};
+use crate::limits::LAST_FOLLOWER_ELECTION_TIMEOUTS;
 use crate::message::{AdminCommand, BackgroundTask, EntryView, Outbox};
 use crate::options::Options;
 use crate::transport::{Content, Envelope};
@@ -21,12 +22,39 @@ pub(super) struct ConsistencyCheck {
     in_progress: Option<(Index, BTreeMap<PeerId, u64>)>,
     /// Members whose data differs from the majority.
     divergent: BTreeSet<PeerId>,
+    /// True while this replica has lost keys to a damaged file. A snapshot or a range deletion may
+    /// end that.
+    is_damaged: bool,
+    /// Election timeouts for which a removal has waited for more voters.
+    waited: u32,
 }
 
 impl PeerFsm {
     /// Returns true if a member has to be removed because its data differs.
     pub(crate) fn has_divergent_peer(&self) -> bool {
-        !self.consistency_check.divergent.is_empty()
+        !self.consistency_check.divergent.is_empty() || self.consistency_check.is_damaged
+    }
+
+    /// Sets whether this replica has lost keys. If so, it gives up its lead at once.
+    pub(crate) fn set_damaged(&mut self, is_damaged: bool) {
+        let is_damaged = is_damaged && !self.is_installing();
+        let was_damaged = std::mem::replace(&mut self.consistency_check.is_damaged, is_damaged);
+        if !is_damaged || was_damaged {
+            return;
+        }
+        let region_id = self.region.get();
+        if self.record.as_ref().is_some_and(|record| record.region.peers.len() == 1) {
+            tracing::error!(
+                region_id,
+                "the only replica has lost keys to a damaged file: see `kiva ctl data salvage`"
+            );
+            return;
+        }
+        tracing::error!(region_id, "a file is damaged: replacing this replica from the others");
+        if self.node.is_leader() {
+            let wrong = self.consistency_check.divergent.clone();
+            self.transfer_to_best_follower(|member| !wrong.contains(&member));
+        }
     }
 
     /// Returns true if this peer leads a group with more than one replica to compare.
@@ -162,7 +190,7 @@ impl PeerFsm {
             .divergent
             .retain(|peer| members.iter().any(|member| member.id == *peer));
         let wrong = self.consistency_check.divergent.clone();
-        let is_wrong = wrong.contains(&self.peer.id);
+        let is_wrong = wrong.contains(&self.peer.id) || self.consistency_check.is_damaged;
         if !self.node.is_leader() {
             if is_wrong {
                 self.send_to_leader(ConsistencyMsg::Divergent, out);
@@ -175,9 +203,14 @@ impl PeerFsm {
         }
         let first = members.iter().find(|member| wrong.contains(&member.id));
         // The remaining replicas must all be healthy.
-        if let Some(first) = first
-            && self.check_all_peers_active().is_ok()
-        {
+        let Some(first) = first.filter(|_| self.check_all_peers_active().is_ok()) else { return };
+        // A damaged replica still has most keys, so the scheduler gets time to add another before
+        // only one is left.
+        let others = members.iter().filter(|it| it.id != first.id && it.role == PeerRole::Voter);
+        let waited = &mut self.consistency_check.waited;
+        *waited += 1;
+        if others.count() > 1 || *waited > LAST_FOLLOWER_ELECTION_TIMEOUTS {
+            *waited = 0;
             let remove = vec![PeerChange::Remove(*first)];
             self.admin_unanswered(record.region.epoch, AdminCommand::ChangePeers(remove));
         }

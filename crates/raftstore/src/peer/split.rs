@@ -296,13 +296,16 @@ impl PeerFsm {
     }
 
     /// Handles the result of a split check.
-    pub(crate) fn on_split_checked(&mut self, version: u64, measured: SplitCheckResult) {
+    pub(crate) fn on_split_checked(&mut self, version: u64, measured: Option<SplitCheckResult>) {
         self.split.is_checking = false;
         let is_current = self.record.as_ref().is_some_and(|it| it.region.epoch.version == version);
         if !is_current {
             return;
         }
-        let SplitCheckResult { size, split_keys } = measured;
+        // After damage, the next check waits for more writes like any other.
+        let unknown =
+            || SplitCheckResult { size: self.split.size.current(), split_keys: Vec::new() };
+        let SplitCheckResult { size, split_keys } = measured.unwrap_or_else(unknown);
         self.split.size.set_measured(size);
         if !split_keys.is_empty() && self.split.pending.is_none() && self.node.is_leader() {
             self.start_split(split_keys, None);

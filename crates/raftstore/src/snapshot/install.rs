@@ -118,7 +118,9 @@ fn write(
     // Pairs that were staged are in tables already.
     if staged.is_none()
         && let Some(budget) = SNAPSHOT_BATCH_MAX.checked_sub(new_bytes)
-        && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)?
+        && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)
+            // An ingestion needs no old key, and makes a lost range readable again.
+            .or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?
     {
         add_all(file, local, |cf, key, value| {
             match value {

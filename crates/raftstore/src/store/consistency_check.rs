@@ -30,6 +30,21 @@ impl StoreLoop {
         }
     }
 
+    /// Tells the peers whether they have lost keys to a damaged file.
+    pub(super) fn check_damage(&mut self) {
+        let damaged = self.regions.damaged(&*self.engine);
+        let before = std::mem::take(&mut self.damaged);
+        for region in before.union(&damaged) {
+            // The others belong to other loops.
+            if self.peers.get(region).is_some()
+                && let Some(peer) = self.peer_for_update(*region)
+            {
+                peer.set_damaged(damaged.contains(region));
+            }
+        }
+        self.damaged = damaged;
+    }
+
     /// Handles a message of a member about its data.
     pub(super) fn on_consistency_message(&mut self, envelope: &Envelope, message: &ConsistencyMsg) {
         let Envelope { region, from, to, .. } = envelope;

@@ -1,11 +1,12 @@
-//! Consistency checks detect and remove divergent replicas.
+//! Consistency checks detect and remove divergent replicas, and damaged ones report themselves.
 
 use bytes::Bytes;
-use kiva_base::{Peer, PeerId};
+use kiva_base::{KeyRange, Peer, PeerId};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raftlog::disk::{Disk, OpenMode};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
+use kiva_raftstore::limits::LAST_FOLLOWER_ELECTION_TIMEOUTS;
 use kiva_raftstore::options::Options;
 use kiva_testkit::stepped::{TestCluster, peer, put_batch};
 
@@ -144,4 +145,48 @@ fn a_leader_that_has_lost_an_entry_transfers_leadership_and_is_removed() {
     let leader = cluster.leader().expect("the others are enough");
     assert_ne!(leader, 1);
     assert_eq!(members(&cluster, leader), [2, 3]);
+}
+
+/// Creates one region that hibernates, on stores of which some then lose a key.
+fn with_lost_key(stores: u64, damaged: &[u64]) -> TestCluster {
+    let mut cluster = TestCluster::led_with(Options::new(7), stores);
+    cluster.put(1, "a", "1").expect("it leads");
+    cluster.tick(Options::new(7).hibernate_ticks as u32 + 50);
+    for number in damaged {
+        cluster.stores[number].engine.set_lost(&[KeyRange::prefix("a")]);
+    }
+    cluster
+}
+
+#[test]
+fn a_damaged_leader_gives_up_its_lead_at_once_and_is_removed() {
+    let mut cluster = with_lost_key(3, &[1]);
+    assert_eq!(cluster.stores[&1].opened.router.damaged_regions().len(), 1);
+    cluster.tick(3);
+    let leader = cluster.leader().filter(|leader| *leader != 1).expect("another one leads");
+    cluster.tick(60);
+    assert_eq!(members(&cluster, leader), [2, 3]);
+    assert_eq!(cluster.stores[&1].opened.router.damaged_regions(), []);
+}
+
+#[test]
+fn of_two_damaged_replicas_the_second_waits_for_the_successor_of_the_first() {
+    let mut cluster = with_lost_key(3, &[2, 3]);
+    cluster.tick(200);
+    assert_eq!(members(&cluster, 1).len(), 2);
+    // Without a successor it goes too, which makes room for one.
+    cluster.tick(LAST_FOLLOWER_ELECTION_TIMEOUTS * Options::new(7).election_ticks);
+    assert_eq!(members(&cluster, 1), [1]);
+}
+
+#[test]
+fn without_a_whole_replica_none_is_removed_and_the_region_serves() {
+    for stores in [1, 3] {
+        let all = Vec::from_iter(1..=stores);
+        let mut cluster = with_lost_key(stores, &all);
+        cluster.tick(300);
+        let leader = cluster.leader().expect("the lead has come to rest");
+        assert_eq!(members(&cluster, leader), all);
+        cluster.put(leader, "b", "2").expect("it leads");
+    }
 }
