@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kiva_base::{Clock, KeyRange, Moment};
-use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order};
+use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, ValueFilter};
 
 use crate::limits::CANCELLATION_CHECK_STEPS;
 
@@ -94,6 +94,13 @@ struct CancellableIter {
 impl Iter for CancellableIter {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         if self.token.step() { Ok(None) } else { self.iter.next() }
+    }
+
+    fn next_live(
+        &mut self,
+        filter: ValueFilter<'_>,
+    ) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        if self.token.step() { Ok(None) } else { self.iter.next_live(filter) }
     }
 
     fn seek(&mut self, target: &[u8]) -> Result<bool, EngineError> {

@@ -14,7 +14,7 @@ use kiva_engine::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision}
 use kiva_raftstore::gc_watermark::GcWatermark;
 use kiva_txn::gc::CompactionGc;
 
-use crate::raw::{HEADER_SIZE_MAX, has_expired};
+use crate::raw::{HEADER_SIZE_MAX, expiry_of_pair, has_expired};
 
 /// Drops expired raw values, and versions below the GC watermark that no read needs.
 pub struct GcCompactionFilter {
@@ -52,6 +52,15 @@ impl GcCompactionFilter {
 impl CompactionFilterFactory for GcCompactionFilter {
     fn header_len(&self, cf: Cf) -> Option<usize> {
         (cf != Cf::Write).then_some(if self.api.has_ttl() { HEADER_SIZE_MAX } else { 0 })
+    }
+
+    fn now(&self) -> Option<u64> {
+        let now_s = || self.limits().as_ref().map_or(0, |it| it.clock.wall_ms() / 1_000);
+        self.api.has_ttl().then(now_s)
+    }
+
+    fn expiry(&self, cf: Cf, key: &[u8], header: &[u8]) -> Option<u64> {
+        expiry_of_pair(self.api, cf, key, header)
     }
 
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {

@@ -348,7 +348,11 @@ impl ConcurrencyManager {
         let range = region.range.clone();
         let region = region.id;
         RegionScan(Box::new(move |engine| {
-            let found = OldestLocks::scan_region(engine, &range)?;
+            let found = match OldestLocks::scan_region(engine, &range) {
+                // The safe timestamp stands still until the replica is repaired.
+                Err(error) if error.is_damage() => OldestLocks::unknown(),
+                found => found?,
+            };
             if let Some(leader) = manager.leader_regions().get_mut(&region) {
                 leader.locks.finish_scan(&id, found);
             }

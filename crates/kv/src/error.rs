@@ -36,6 +36,16 @@ impl Error {
         matches!(self, Self::Region(RegionError::ResponseTooLarge { .. }))
     }
 
+    /// Returns true if the command has met a damaged file.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Failed(Failure::Engine(error) | Failure::Txn(TxnError::Engine(error))) => {
+                error.is_damage()
+            }
+            _ => false,
+        }
+    }
+
     /// Returns a copy for another command of the same batch.
     pub(crate) fn for_other_caller(&self) -> Self {
         match self {

@@ -35,7 +35,8 @@ use futures_util::future::{BoxFuture, Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::WaitFor;
 use kiva_base::{
-    Clock, ClusterVersion, Key, KeyRange, Moment, Region, RegionError, Timestamp, codec, error,
+    Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Region, RegionError, RegionId,
+    Timestamp, codec, error,
 };
 use kiva_engine::{WriteBatch, without_disk_reads};
 use kiva_raftstore::load::Access;
@@ -272,9 +273,28 @@ impl Executor {
         self.shared.slow_log.take_slowest()
     }
 
-    /// Returns a function that counts the error of a command.
-    fn error_counter(&self, kind: CommandKind) -> impl FnOnce(&Error) {
-        move |error| self.shared.slow_log.metrics.count_error(kind, error)
+    /// Returns a function that counts the error of a command, and returns it as the client gets it.
+    fn error_handler(
+        &self,
+        ctx: &CommandContext,
+        kind: CommandKind,
+    ) -> impl FnOnce(Error) -> Error + use<'_> {
+        let region = ctx.region;
+        move |error| {
+            self.shared.slow_log.metrics.count_error(kind, &error);
+            if error.is_damage() && self.is_replaceable(region) {
+                let reason = "this replica has a damaged file, and is being replaced".into();
+                return RegionError::ServerIsBusy { reason }.into();
+            }
+            error
+        }
+    }
+
+    /// Returns true if the others take over from a damaged replica of the region.
+    fn is_replaceable(&self, region: u64) -> bool {
+        let delegate = RegionId::new(region).and_then(|id| self.router().read_delegate(id));
+        self.cluster_version().allows(Feature::TableStats)
+            && delegate.is_none_or(|it| it.info().region.peers.len() > 1)
     }
 
     /// Returns the limits of the store, which also count requests and responses in transit.
@@ -320,8 +340,8 @@ impl Executor {
         command: C,
     ) -> impl Future<Output = Result<C::Reply, Error>> {
         // No async function, whose future would have the command twice.
-        let count = self.error_counter(command.kind());
-        self.execute_read(ctx, command).inspect_err(count)
+        let on_error = self.error_handler(ctx, command.kind());
+        self.execute_read(ctx, command).map_err(on_error)
     }
 
     async fn execute_read<C: ReadCommand>(
@@ -391,8 +411,8 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> impl Future<Output = Result<C::Reply, Error>> {
-        let count = self.error_counter(command.kind());
-        self.execute_write(ctx, command).inspect_err(count)
+        let on_error = self.error_handler(ctx, command.kind());
+        self.execute_write(ctx, command).map_err(on_error)
     }
 
     async fn execute_write<C: WriteCommand>(

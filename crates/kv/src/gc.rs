@@ -35,8 +35,8 @@ pub struct GcWorker {
 
 impl GcWorker {
     /// Runs one pass over all regions of the store, in small batches: removes the versions that no
-    /// read at or above `safe_point` needs. Returns the number of removed records. Stops at the
-    /// first error.
+    /// read at or above `safe_point` needs. Returns the number of removed records. Skips the rest of
+    /// a damaged region, and stops at any other error.
     pub async fn run(
         &mut self,
         executor: &Executor,
@@ -70,10 +70,18 @@ impl GcWorker {
                     let step = || gc_step(&**router.engine(), &range, safe_point);
                     router.gc_watermark().unless_installing(step).transpose()
                 };
-                if let Some(garbage) = executor.run_blocking(step).await?? {
-                    removed += garbage.records;
-                    has_future_garbage |= garbage.has_future_garbage;
-                    remaining = garbage.remaining;
+                match executor.run_blocking(step).await? {
+                    Ok(Some(garbage)) => {
+                        removed += garbage.records;
+                        has_future_garbage |= garbage.has_future_garbage;
+                        remaining = garbage.remaining;
+                    }
+                    Ok(None) => {}
+                    // The other regions must not wait for its repair.
+                    Err(error) if error.is_damage() => {
+                        (remaining, has_future_garbage) = (None, true)
+                    }
+                    Err(error) => return Err(error),
                 }
                 executor.clock().sleep(GC_PAUSE).await;
             }

@@ -65,6 +65,7 @@ pub mod import;
 pub mod latch;
 pub mod limits;
 mod lock_wait;
+pub mod manual_compaction;
 pub mod max_ts;
 mod memory_locks;
 pub mod metrics;

@@ -182,7 +182,11 @@ impl Executor {
             for stored in std::mem::take(&mut candidate.keys) {
                 let record = match self.concurrency_manager().memory_lock(&stored) {
                     Some(record) => Some(record),
-                    None => view.get(Cf::Lock, stored.as_bytes())?,
+                    None => match view.get(Cf::Lock, stored.as_bytes()) {
+                        // The next leader of the region finds the lock.
+                        Err(error) if error.is_damage() => None,
+                        record => record?,
+                    },
                 };
                 // Raw data may be stored under the key.
                 let lock = record.and_then(|record| Lock::decode(&record).ok());

@@ -14,7 +14,7 @@ pub mod put;
 pub mod scan;
 pub mod value;
 
-pub(crate) use value::HEADER_SIZE_MAX;
+pub(crate) use value::{HEADER_SIZE_MAX, expiry_of_pair};
 pub use value::{RawValue, has_expired};
 
 use kiva_api::store::RawPair;

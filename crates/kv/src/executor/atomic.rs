@@ -76,8 +76,8 @@ impl Executor {
         ctx: &CommandContext,
         request: AtomicCommit,
     ) -> impl Future<Output = CommitReply> {
-        let count = self.error_counter(request.kind());
-        self.execute_atomic(ctx, request).inspect_err(count)
+        let on_error = self.error_handler(ctx, request.kind());
+        self.execute_atomic(ctx, request).map_err(on_error)
     }
 
     async fn execute_atomic(&self, ctx: &CommandContext, mut request: AtomicCommit) -> CommitReply {

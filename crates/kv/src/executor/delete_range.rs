@@ -20,7 +20,7 @@ impl Executor {
         command: DeleteVersions,
     ) -> Result<(), Error> {
         let access = self.shared.check_access(ctx, Access::Write, false, &command);
-        access.inspect_err(self.error_counter(command.kind()))?;
+        access.map_err(self.error_handler(ctx, command.kind()))?;
         let range = KeyRange::new(command.start.0.clone(), command.end.0.clone());
         let range = range.filter(|_| !command.notify_only);
         self.journaled(range, Timestamp::ZERO, self.delete_range(ctx, command)).await
@@ -34,12 +34,13 @@ impl Executor {
         command: C,
     ) -> Result<(), Error> {
         let mut has_applied = false;
-        let count = self.error_counter(command.kind());
+        let on_error = self.error_handler(ctx, command.kind());
         let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
             Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
+            Err(error) if has_applied && error.is_damage() => Err(Error::Unknown),
             deleted => deleted,
         };
-        deleted.inspect_err(count)
+        deleted.map_err(on_error)
     }
 
     async fn delete_batches<C: MultiEntryWrite>(

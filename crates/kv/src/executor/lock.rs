@@ -25,8 +25,8 @@ impl Executor {
         command: PessimisticLock,
         timeout: Duration,
     ) -> impl Future<Output = Result<<PessimisticLock as Command>::Reply, Error>> {
-        let count = self.error_counter(command.kind());
-        self.execute_lock(ctx, command, timeout).inspect_err(count)
+        let on_error = self.error_handler(ctx, command.kind());
+        self.execute_lock(ctx, command, timeout).map_err(on_error)
     }
 
     async fn execute_lock(

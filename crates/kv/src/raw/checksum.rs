@@ -3,8 +3,9 @@
 use crc::{CRC_64_XZ, Crc};
 use kiva_api::store::{Checksum, RawChecksum};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_engine::{Cf, Order};
+use kiva_engine::Cf;
 
+use super::layout::StoredScan;
 use super::scan::scan_live;
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, RegionView};
 use crate::error::{Error, Refusal};
@@ -39,7 +40,7 @@ impl ReadCommand for RawChecksum {
             let Some(range) = range.map(|range| range.intersect(view.range)) else {
                 continue;
             };
-            scan_live(view, Cf::Default, &range, Order::Forward, usize::MAX, |key, record| {
+            scan_live(view, StoredScan::new(Cf::Default, &range), usize::MAX, |key, record| {
                 let key = view.api.raw_user_key(&key)?;
                 let mut digest = CRC.digest();
                 digest.update(key.as_bytes());

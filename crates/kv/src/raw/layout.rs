@@ -30,9 +30,10 @@ use kiva_base::api_version::ApiVersion;
 use kiva_base::{
     ClusterVersion, EncodedKey, Feature, FeatureDisabled, IgnorePoison, KeyRange, codec,
 };
-use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, WriteBatch};
+use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, ValueFilter, WriteBatch};
 use kiva_txn::classify::{PairClassifier, is_txn_record, may_be_txn_key};
 
+use super::value::{HEADER_SIZE_MAX, expiry_of_value};
 use crate::command::{LatchKeys, RegionView};
 use crate::error::Error;
 
@@ -150,14 +151,39 @@ impl RegionView<'_> {
         Ok(())
     }
 
-    /// Iterates over the stored raw pairs of a family, in order.
-    pub(super) fn raw_pairs(&self, cf: Cf, range: &KeyRange, order: Order) -> RawPairs<'_> {
+    /// Iterates over the stored raw pairs of a family that have not expired, in order.
+    pub(super) fn raw_pairs(&self, scan: StoredScan<'_>) -> RawPairs<'_> {
+        let StoredScan { cf, range, order, is_key_only } = scan;
         let is_shared = self.api == ApiVersion::V1;
-        let client_family = PairStream::new(self.snapshot.iter(cf, range, order));
+        let stream = |stored_cf| PairStream {
+            pairs: self.snapshot.iter(stored_cf, range, order),
+            now_s: self.api.has_ttl().then_some(self.now_s),
+            // Among records of transactions, the classifier needs the values.
+            is_header_enough: is_key_only && (cf == Cf::Default || !is_shared),
+            next: None,
+        };
         let separate = (is_shared && self.snapshot.may_contain(raw_family(cf)))
-            .then(|| PairStream::new(self.snapshot.iter(raw_family(cf), range, order)));
+            .then(|| stream(raw_family(cf)));
         let classifier = is_shared.then(|| PairClassifier::new(self.snapshot, order));
-        RawPairs { cf, order, client_family, raw_family: separate, classifier }
+        RawPairs { cf, order, client_family: stream(cf), raw_family: separate, classifier }
+    }
+}
+
+/// Scan of raw pairs by their stored keys.
+#[derive(Clone, Copy)]
+pub(super) struct StoredScan<'a> {
+    /// Family of the client.
+    pub(super) cf: Cf,
+    pub(super) range: &'a KeyRange,
+    pub(super) order: Order,
+    /// True if the values may end after their expiry, which saves reading large ones.
+    pub(super) is_key_only: bool,
+}
+
+impl<'a> StoredScan<'a> {
+    /// Creates a forward scan with values.
+    pub(super) fn new(cf: Cf, range: &'a KeyRange) -> Self {
+        Self { cf, range, order: Order::Forward, is_key_only: false }
     }
 }
 
@@ -178,19 +204,30 @@ pub(super) struct RawPairs<'a> {
 /// Iterator over one family, with a buffered pair.
 struct PairStream {
     pairs: Box<dyn Iter>,
+    /// Unix second by which values expire; `None` if they have no expiry.
+    now_s: Option<u64>,
+    is_header_enough: bool,
     next: Option<StoredPair>,
 }
 
 impl PairStream {
-    fn new(pairs: Box<dyn Iter>) -> Self {
-        Self { pairs, next: None }
-    }
-
     fn take(&mut self) -> Result<Option<StoredPair>, EngineError> {
         match self.next.take() {
             Some(pair) => Ok(Some(pair)),
-            None => self.pairs.next(),
+            None => self.read(),
         }
+    }
+
+    fn read(&mut self) -> Result<Option<StoredPair>, EngineError> {
+        let Self { now_s, is_header_enough, .. } = *self;
+        if now_s.is_none() && !is_header_enough {
+            return self.pairs.next();
+        }
+        let header_len = if now_s.is_some() { HEADER_SIZE_MAX } else { 0 };
+        let is_dead = &|header: &[u8]| {
+            now_s.is_some_and(|now_s| expiry_of_value(header).is_some_and(|it| it <= now_s))
+        };
+        self.pairs.next_live(ValueFilter { header_len, is_dead, is_header_enough })
     }
 }
 
@@ -227,7 +264,7 @@ impl RawPairs<'_> {
         if self.client_family.next.is_some() {
             return Ok(self.client_family.next.take());
         }
-        while let Some((key, value)) = self.client_family.pairs.next()? {
+        while let Some((key, value)) = self.client_family.read()? {
             let is_txn_pair = match &mut self.classifier {
                 Some(classifier) => classifier.is_txn_pair(self.cf, &key, &value)?,
                 None => false,

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use kiva_api::store::{ExpiringPair, RawBatchScan, RawPair, RawScan};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Key, KeyRange};
-use kiva_engine::{Cf, Order};
 
 use super::family::family;
+use super::layout::StoredScan;
 use super::pair_stats;
 use super::value::RawValue;
 use crate::command::{
@@ -74,7 +74,8 @@ fn append_pairs(
     let (low, high) = scan.order.orient(&scan.start, &scan.end);
     let Some(range) = view.api.stored_range(KeyMode::Raw, low, high) else { return Ok(()) };
     let range = range.intersect(view.range);
-    scan_live(view, cf, &range, scan.order, scan.limit, |key, record| {
+    let stored = StoredScan { cf, range: &range, order: scan.order, is_key_only: scan.key_only };
+    scan_live(view, stored, scan.limit, |key, record| {
         let key = view.api.raw_user_key(&key)?;
         let value = if scan.key_only { Bytes::new() } else { record.value };
         *size = size.with_pair(key.as_bytes().len() + value.len());
@@ -173,17 +174,15 @@ pub(crate) fn scan_page(
     if range.is_empty() {
         return Ok(pairs);
     }
-    let mut stored = view.raw_pairs(cf, &range, Order::Forward);
+    let mut stored = view.raw_pairs(StoredScan::new(cf, &range));
     while size < RAW_SNAPSHOT_PAGE_SIZE
         && let Some((key, bytes)) = stored.next()?
     {
         let record = RawValue::decode(view.api, &bytes)?;
-        if !record.is_expired(view.now_s) {
-            size += size_of::<ExpiringPair>() + key.len() + bytes.len();
-            let expires_at_s = (record.expiry_s > 0).then_some(record.expiry_s);
-            let key = view.api.raw_user_key(&key)?;
-            pairs.push(ExpiringPair { key, value: record.value, expires_at_s });
-        }
+        size += size_of::<ExpiringPair>() + key.len() + bytes.len();
+        let expires_at_s = (record.expiry_s > 0).then_some(record.expiry_s);
+        let key = view.api.raw_user_key(&key)?;
+        pairs.push(ExpiringPair { key, value: record.value, expires_at_s });
     }
     Ok(pairs)
 }
@@ -197,35 +196,31 @@ pub(super) fn visit_sizes(
     sent: impl Fn(usize) -> usize,
     visit: PairVisitor<'_>,
 ) -> Result<(), Error> {
-    scan_live(view, family(view.api, cf)?, range, Order::Forward, usize::MAX, |key, record| {
+    let scan = StoredScan::new(family(view.api, cf)?, range);
+    scan_live(view, scan, usize::MAX, |key, record| {
         let key = view.api.raw_user_key(&key)?;
         visit(&key, key.as_bytes().len() + sent(record.value.len()));
         Ok(())
     })
 }
 
-/// Visits up to `limit` unexpired values of `range`, with their stored keys.
+/// Visits up to `limit` unexpired values, with their stored keys.
 pub(super) fn scan_live(
     view: &RegionView<'_>,
-    cf: Cf,
-    range: &KeyRange,
-    order: Order,
+    scan: StoredScan<'_>,
     limit: usize,
     mut visit: impl FnMut(Bytes, RawValue) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    if limit == 0 || range.is_empty() {
+    if limit == 0 || scan.range.is_empty() {
         return Ok(());
     }
     let mut visited = 0;
-    let mut stored = view.raw_pairs(cf, range, order);
+    let mut stored = view.raw_pairs(scan);
     while visited < limit
         && let Some((key, bytes)) = stored.next()?
     {
-        let record = RawValue::decode(view.api, &bytes)?;
-        if !record.is_expired(view.now_s) {
-            visit(key, record)?;
-            visited += 1;
-        }
+        visit(key, RawValue::decode(view.api, &bytes)?)?;
+        visited += 1;
     }
     Ok(())
 }

@@ -89,10 +89,12 @@ fn decode_expiry(bytes: &[u8]) -> Result<u64, DecodeError> {
 }
 
 /// Returns true if a stored pair is a raw value that is expired at this Unix second.
-///
-/// Returns false for values that cannot be decoded: garbage collection must not destroy evidence of
-/// a fault.
 pub fn has_expired(api: ApiVersion, cf: Cf, key: &[u8], value: &[u8], now_s: u64) -> bool {
+    expiry_of_pair(api, cf, key, value).is_some_and(|expiry_s| expiry_s <= now_s)
+}
+
+/// Returns the Unix second at which a stored pair expires, if it is a raw value with a TTL.
+pub(crate) fn expiry_of_pair(api: ApiVersion, cf: Cf, key: &[u8], value: &[u8]) -> Option<u64> {
     // In API version 1ttl all client families hold raw values. In version 2 only the default family
     // does, beside values of transactions.
     let is_raw = match api {
@@ -100,7 +102,13 @@ pub fn has_expired(api: ApiVersion, cf: Cf, key: &[u8], value: &[u8], now_s: u64
         ApiVersion::V1Ttl => cf != Cf::Local,
         ApiVersion::V2 => cf == Cf::Default && key.first() == Some(&b'r'),
     };
-    is_raw && matches!(decode_expiry(value), Ok(expiry_s) if expiry_s != 0 && expiry_s <= now_s)
+    expiry_of_value(value).filter(|_| is_raw)
+}
+
+/// Returns the expiry in the header of a raw value; `None` also if that cannot be decoded, because
+/// garbage collection must not destroy evidence of a fault.
+pub(super) fn expiry_of_value(header: &[u8]) -> Option<u64> {
+    decode_expiry(header).ok().filter(|expiry_s| *expiry_s != 0)
 }
 
 #[cfg(test)]
