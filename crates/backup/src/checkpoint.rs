@@ -184,8 +184,8 @@ mod tests {
         let range = |start: &'static str, end: &'static str| KeyRange::new(start, end);
         let copied = [("", "b"), ("c", "e"), ("e", "f")].map(|it| range(it.0, it.1).unwrap());
         let file = |range| {
-            let (name, size, sha256, records, plain_size) = Default::default();
-            DataFile { name, size, sha256, records, plain_size, range }
+            let (name, size, sha256, records, plain_size, compression) = Default::default();
+            DataFile { name, size, sha256, records, plain_size, range, compression }
         };
         let set = DataSet { keyspace: None, kind: DataKind::Txn, range: KeyRange::ALL };
         let data = vec![DataSetFiles {

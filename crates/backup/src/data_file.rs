@@ -2,16 +2,18 @@
 //!
 //! ```text
 //!   file  = "kiva backup 1\n" (block | sealed block)
-//!   block = size of the records(4) lz4(records)
+//!   block = size of the records(4) (lz4(records) | zstd(records))
 //! ```
+//!
+//! The manifest names the compression.
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, successor};
 
 use crate::crypto::{EncryptionKey, sha256};
 use crate::error::BackupError;
-use crate::limits::{FILE_BYTES_MAX, FILE_BYTES_TARGET};
-use crate::manifest::DataFile;
+use crate::limits::{FILE_BYTES_MAX, FILE_BYTES_TARGET, ZSTD_LEVEL};
+use crate::manifest::{BackupCompression, DataFile};
 use crate::record::BackupRecord;
 use crate::runtime::{self, offload};
 use crate::storage::BackupLocation;
@@ -75,8 +77,9 @@ impl<'a> DataFileWriter<'a> {
         let plain = std::mem::take(&mut self.buffer);
         let key = self.location.key().cloned();
         let plain_size = plain.len() as u64;
+        let compression = self.location.compression;
         let (file, sha256) = offload(move || {
-            let file = encode(&plain, key.as_ref());
+            let file = encode(&plain, compression, key.as_ref());
             let checksum = sha256(&file);
             (file, checksum)
         })
@@ -86,7 +89,7 @@ impl<'a> DataFileWriter<'a> {
         let size = file.len() as u64;
         let records = std::mem::take(&mut self.records);
         self.location.put(&format!("{}/{name}", self.folder), file).await?;
-        self.files.push(DataFile { name, size, sha256, records, plain_size, range });
+        self.files.push(DataFile { name, size, sha256, records, plain_size, range, compression });
         Ok(())
     }
 }
@@ -119,8 +122,14 @@ impl Iterator for RecordIter {
     }
 }
 
-fn encode(plain: &[u8], key: Option<&EncryptionKey>) -> Vec<u8> {
-    let block = lz4_flex::compress_prepend_size(plain);
+fn encode(plain: &[u8], compression: BackupCompression, key: Option<&EncryptionKey>) -> Vec<u8> {
+    let block = match compression {
+        BackupCompression::Lz4 => lz4_flex::compress_prepend_size(plain),
+        BackupCompression::Zstd => {
+            let frame = zstd::bulk::compress(plain, ZSTD_LEVEL).expect("it sizes its own buffer");
+            [&(plain.len() as u32).to_le_bytes()[..], &frame].concat()
+        }
+    };
     let body = match key {
         Some(key) => key.seal(MAGIC, &block),
         None => block,
@@ -148,7 +157,11 @@ fn decode(
     if size > FILE_BYTES_MAX {
         return Err(malformed);
     }
-    let plain = Bytes::from(lz4_flex::decompress(block, size).map_err(|_| malformed)?);
+    let plain = match entry.compression {
+        BackupCompression::Lz4 => lz4_flex::decompress(block, size).ok(),
+        BackupCompression::Zstd => zstd::bulk::decompress(block, size).ok(),
+    };
+    let plain = Bytes::from(plain.ok_or(malformed)?);
     let mut rest = plain.clone();
     let mut records = 0;
     while !rest.is_empty() {
@@ -182,6 +195,11 @@ mod tests {
 
     #[test]
     fn malformed_bytes_under_a_valid_checksum_are_refused() {
+        check_malformed_files(BackupCompression::Lz4);
+        check_malformed_files(BackupCompression::Zstd);
+    }
+
+    fn check_malformed_files(compression: BackupCompression) {
         let mut plain = Vec::new();
         let record = BackupRecord::pair("key".into(), "value".repeat(20).into());
         record.encode(&mut plain);
@@ -193,16 +211,17 @@ mod tests {
                 records: 1,
                 plain_size: 0,
                 range: KeyRange::prefix("key"),
+                compression,
             };
             decode(file, &entry, None).map(Vec::from_iter)
         };
-        let file = encode(&plain, None);
+        let file = encode(&plain, compression, None);
         assert_eq!(read(&file), Ok(vec![record]));
         for size in 0..file.len() {
             assert!(read(&file[..size]).is_err(), "{size} bytes");
         }
-        assert!(read(&encode(&plain[1..], None)).is_err());
-        assert!(read(&encode(&plain.repeat(2), None)).is_err());
+        assert!(read(&encode(&plain[1..], compression, None)).is_err());
+        assert!(read(&encode(&plain.repeat(2), compression, None)).is_err());
         assert!(read(&[MAGIC, &[0xFF; 8]].concat()).is_err(), "4 GiB of records");
     }
 }

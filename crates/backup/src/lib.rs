@@ -60,8 +60,8 @@ pub use error::BackupError;
 pub use job::{BackupJob, BackupProgress, TransferLimits};
 pub use log::LogBackup;
 pub use manifest::{
-    BackupKind, BackupManifest, BackupSummary, ChangedRange, ChangedRanges, DataFile, DataSetFiles,
-    MetadataFiles,
+    BackupCompression, BackupKind, BackupManifest, BackupSummary, ChangedRange, ChangedRanges,
+    DataFile, DataSetFiles, MetadataFiles,
 };
 pub use restore::{
     ClusterChanges, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore,

@@ -88,3 +88,6 @@ pub const METADATA_RECORDS_AT_ONCE: usize = 100;
 /// Mean number of raw keys that the log compares and copies together. Each such chunk takes about
 /// 60 bytes of memory.
 pub const RAW_CHUNK_KEYS: u64 = 128;
+
+/// Level of zstd: the last one that outruns the default rate limit on one core.
+pub(crate) const ZSTD_LEVEL: i32 = 3;

@@ -20,6 +20,8 @@ use crate::time::backup_name;
 pub(crate) const FORMAT: u64 = 1;
 /// Format of a manifest that versions without range changes would restore wrongly.
 const FORMAT_RANGE_CHANGES: u64 = 2;
+/// Format of a manifest with files that are compressed by zstd.
+const FORMAT_ZSTD: u64 = 3;
 
 /// Kind of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +166,26 @@ pub struct DataFile {
     /// Range that contains its keys.
     #[serde(with = "hex_range")]
     pub range: KeyRange,
+    /// Compression of the records.
+    #[serde(default, skip_serializing_if = "BackupCompression::is_lz4")]
+    pub compression: BackupCompression,
+}
+
+/// Compression of a data file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupCompression {
+    /// LZ4, which every version reads.
+    #[default]
+    Lz4,
+    /// Zstandard, which makes smaller files.
+    Zstd,
+}
+
+impl BackupCompression {
+    fn is_lz4(&self) -> bool {
+        *self == Self::Lz4
+    }
 }
 
 impl BackupSummary {
@@ -215,6 +237,9 @@ impl BackupManifest {
         summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
         if data.iter().any(|data| data.changed.is_some()) {
             summary.format = FORMAT_RANGE_CHANGES;
+        }
+        if self.files().any(|file| !file.compression.is_lz4()) {
+            self.summary.format = FORMAT_ZSTD;
         }
     }
 
@@ -278,7 +303,7 @@ pub(crate) fn decode_summary<'a>(
     let lines = [lines.next(), lines.next()].map(Option::unwrap_or_default);
     let malformed = |_| damaged(name, "its summary is malformed");
     let head: Value = serde_json::from_slice(lines[0]).map_err(malformed)?;
-    if let Some(format) = head["format"].as_u64().filter(|&format| format > FORMAT_RANGE_CHANGES) {
+    if let Some(format) = head["format"].as_u64().filter(|&format| format > FORMAT_ZSTD) {
         return Err(BackupError::NewerFormat { file: manifest_path(name), format });
     }
     let summary: BackupSummary = serde_json::from_value(head).map_err(malformed)?;
@@ -393,9 +418,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_later_format_is_named() {
-        let mut file = b"{\"format\":3}\n\n".to_vec();
+        let mut file = b"{\"format\":4}\n\n".to_vec();
         file.extend(checksum_line(&file));
         let error = decode_summary("x", &file).unwrap_err().to_string();
-        assert_eq!(error, "x/manifest.jsonl has format 3, which needs a later version of Kiva");
+        assert_eq!(error, "x/manifest.jsonl has format 4, which needs a later version of Kiva");
     }
 }

@@ -22,6 +22,7 @@ use reqwest::Url;
 use crate::crypto::EncryptionKey;
 use crate::error::BackupError;
 use crate::limits::{MANIFEST_BYTES_MAX, RETRY_PAUSE, S3_RETRY_FOR, S3_RETRY_PAUSE_MAX};
+use crate::manifest::BackupCompression;
 use crate::manifest::{BackupManifest, manifest_path};
 use crate::runtime::{self, offload};
 use s3::S3Settings;
@@ -37,6 +38,8 @@ pub struct BackupLocation {
     /// Credentials, which servers may repeat in their errors.
     secrets: Vec<String>,
     key: Option<EncryptionKey>,
+    /// Compression of new files.
+    pub(crate) compression: BackupCompression,
     /// Series to take the latest backup from; `None` if there has to be only one.
     pub(crate) series: Option<String>,
     /// True once a request has succeeded.
@@ -127,6 +130,7 @@ impl BackupLocation {
             shown,
             secrets,
             key,
+            compression: BackupCompression::default(),
             series,
             has_answered,
             is_waiting,
@@ -138,6 +142,12 @@ impl BackupLocation {
     #[must_use]
     pub fn with_series(self, series: Option<String>) -> Self {
         Self { series, ..self }
+    }
+
+    /// Chooses the compression of new files. Default: LZ4.
+    #[must_use]
+    pub fn with_compression(self, compression: BackupCompression) -> Self {
+        Self { compression, ..self }
     }
 
     /// Calls `report_outage` when requests begin to wait for S3.

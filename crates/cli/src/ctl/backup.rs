@@ -19,7 +19,10 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, counted, note};
 use serde_json::json;
 
-use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate, start_job};
+use flags::{
+    CompressionArg, ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate,
+    start_job,
+};
 use report::StageBar;
 
 use crate::exit;
@@ -113,6 +116,8 @@ struct BackupCreateArgs {
     #[command(flatten)]
     concurrency: ConcurrencyArg,
     #[command(flatten)]
+    compression: CompressionArg,
+    #[command(flatten)]
     selection: SelectionArgs,
 }
 
@@ -189,7 +194,7 @@ async fn create(
         resumes: args.resume,
         skips_raw_snapshot: args.no_raw_snapshot,
     };
-    let location = args.location.open()?;
+    let location = args.compression.apply(args.location.open()?, connection).await?;
     let bar = StageBar::new();
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;

@@ -6,10 +6,12 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kiva_backup::{
-    BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds, TransferLimits,
+    BackupCompression, BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds,
+    TransferLimits,
 };
+use kiva_base::Feature;
 use kiva_client::{ApiVersion, Client, Options};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
@@ -135,6 +137,46 @@ impl ConcurrencyArg {
 
     pub(crate) fn with_rate(self, bytes_per_s: Option<NonZeroU64>) -> TransferLimits {
         TransferLimits { concurrency: self.concurrency, bytes_per_s }
+    }
+}
+
+/// Flag for the compression of new files.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct CompressionArg {
+    /// Compression of new files [default: zstd; lz4 until the cluster has version 5]
+    #[arg(long, value_enum, value_name = "NAME")]
+    compression: Option<CompressionName>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum CompressionName {
+    /// Faster, and readable by every version
+    Lz4,
+    /// Smaller
+    Zstd,
+}
+
+impl CompressionArg {
+    /// Returns the location for new files. By default, a binary to which the cluster can still be
+    /// rolled back can restore them.
+    pub(crate) async fn apply(
+        self,
+        location: BackupLocation,
+        connection: &ConnectionArgs,
+    ) -> Result<BackupLocation, CliError> {
+        let is_zstd = match self.compression {
+            Some(name) => matches!(name, CompressionName::Zstd),
+            None => {
+                // An old scheduler does not tell its version. Other errors are the job's to report.
+                let status = connect(connection).await?.scheduler().upgrade_status().await;
+                status.is_ok_and(|it| it.cluster_version.allows(Feature::TableStats))
+            }
+        };
+        Ok(location.with_compression(if is_zstd {
+            BackupCompression::Zstd
+        } else {
+            BackupCompression::Lz4
+        }))
     }
 }
 

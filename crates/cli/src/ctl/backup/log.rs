@@ -14,7 +14,7 @@ use kiva_console::signals::Signals;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::flags::{ConcurrencyArg, LocationArgs, parse_rate, start_job};
+use super::flags::{CompressionArg, ConcurrencyArg, LocationArgs, parse_rate, start_job};
 use super::report::StageBar;
 use crate::exit;
 
@@ -40,6 +40,8 @@ pub(super) struct BackupLogArgs {
     rate_limit: u64,
     #[command(flatten)]
     concurrency: ConcurrencyArg,
+    #[command(flatten)]
+    compression: CompressionArg,
 }
 
 /// Runs the command.
@@ -51,7 +53,7 @@ pub(super) async fn run(
     if args.interval.is_zero() || args.hold <= args.interval {
         return Err(CliError::usage("--interval must be above 0, and --hold longer than it"));
     }
-    let location = args.location.open()?;
+    let location = args.compression.apply(args.location.open()?, connection).await?;
     let bar = StageBar::hidden();
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
