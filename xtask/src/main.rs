@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-use self::measure::{backup, endure, figures, flood, scale, sustained};
+use self::measure::{age, backup, endure, figures, flood, scale, sustained};
 
 /// Tasks of the repository
 #[derive(Parser)]
@@ -47,6 +47,8 @@ enum Task {
     Scale(scale::Plan),
     /// Overwrite more data than fits in memory, beside RocksDB, and plot each second (Linux)
     Sustained(sustained::Plan),
+    /// Replace the live data ten times in five patterns, and plot disk, memory and reads (Linux)
+    Age(age::Plan),
     /// Measure a store's peak memory while 512 clients send large values (Linux)
     Flood(flood::Plan),
     /// Exceed every limit under a memory cap, and print the refusals (Linux)
@@ -79,6 +81,7 @@ impl Task {
             Self::Counts(plan) => counts::run(root, &plan),
             Self::Scale(plan) => scale::run(root, &plan),
             Self::Sustained(plan) => sustained::run(root, &plan),
+            Self::Age(plan) => age::run(root, &plan),
             Self::Flood(plan) => flood::run(root, &plan),
             Self::Limits(plan) => limits::run(root, &plan),
             Self::Workloads(plan) => workloads::run(root, &plan),
@@ -144,7 +147,7 @@ mod tests {
 
     #[test]
     fn all_measurements_take_a_binary_and_only_sustained_several() {
-        for task in ["backup", "endure", "figures", "flood", "scale", "sustained"] {
+        for task in ["age", "backup", "endure", "figures", "flood", "scale", "sustained"] {
             assert!(Task::from_words(&[task, "--binary", "a", "--data-dir", "d"]).is_ok());
             let several = Task::from_words(&[task, "--binary", "a", "--binary", "b"]);
             assert_eq!(several.is_ok(), task == "sustained", "{task}");

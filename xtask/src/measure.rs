@@ -9,6 +9,7 @@
 //!
 //! Each other module is the task of its name.
 
+pub(crate) mod age;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod endure;

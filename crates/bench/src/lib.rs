@@ -16,6 +16,7 @@
 //! Kiva, etcd (`--target etcd`), and a server without storage (`--target echo`, `kiva echo`).
 
 mod bank;
+mod churn;
 mod contention;
 mod expectation;
 mod grpc;
@@ -30,6 +31,7 @@ mod value;
 mod verify;
 mod workload;
 
+pub use churn::{ChurnArgs, run_churn};
 pub use grpc::echo::start_echo;
 
 use std::num::NonZeroU32;

@@ -90,6 +90,9 @@ enum CliCommand {
     /// Start a server without storage, for `kiva bench --target echo`
     #[command(hide = true)]
     Echo(echo::EchoArgs),
+    /// Replace the live data again and again, to see how a store ages
+    #[command(hide = true)]
+    Churn(kiva_bench::ChurnArgs),
 }
 
 /// Runs the command that the arguments of the process name.
@@ -153,6 +156,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Completion(args) => manual::print_completion(&args, command()),
         CliCommand::Man(args) => manual::write_pages(&args, command()),
         CliCommand::Echo(args) => echo::run(&args),
+        CliCommand::Churn(args) => kiva_bench::run_churn(&args),
     }
 }
 

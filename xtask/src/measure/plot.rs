@@ -8,6 +8,26 @@ pub(crate) type Curve = (String, Vec<(f64, f64)>);
 
 /// Draws curves. `unit` follows the numbers of the horizontal axis.
 pub(crate) fn svg(title: &str, unit: &str, curves: &[Curve]) -> String {
+    stacked(unit, &[(title, curves.to_vec())])
+}
+
+/// Draws charts below each other, except for those without a point.
+pub(crate) fn stacked(unit: &str, charts: &[(&str, Vec<Curve>)]) -> String {
+    let mut body = String::new();
+    let mut height = 0;
+    for (title, curves) in charts.iter().filter(|it| it.1.iter().any(|curve| !curve.1.is_empty())) {
+        body +=
+            &format!("<g transform='translate(0 {height})'>\n{}</g>\n", chart(title, unit, curves));
+        height += 360;
+    }
+    format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 900 {height}' \
+         font-family='sans-serif' font-size='13' stroke-width='1.5'>\n\
+         <path d='M0 0h900v{height}H0' fill='#fff'/>\n{body}</svg>\n"
+    )
+}
+
+fn chart(title: &str, unit: &str, curves: &[Curve]) -> String {
     let all = || curves.iter().flat_map(|(_, points)| points);
     let (x_step, x_max) = scale(all().map(|point| point.0));
     let (y_step, y_max) = scale(all().map(|point| point.1));
@@ -29,10 +49,7 @@ pub(crate) fn svg(title: &str, unit: &str, curves: &[Curve]) -> String {
         body += &format!("<polyline points='{points}' fill='none' stroke='{colour}'/>\n");
         body += &text(684.0, 44.0 + 20.0 * number as f64, &format!("fill='{colour}'"), name);
     }
-    format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 900 360' font-family='sans-serif' \
-         font-size='13' stroke-width='1.5'>\n<path d='M0 0h900v360H0' fill='#fff'/>\n{body}</svg>\n"
-    )
+    body
 }
 
 /// Returns a round step between ticks, and the end of an axis for these values.

@@ -6,6 +6,8 @@
 
 pub(super) mod runtime;
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -85,6 +87,14 @@ pub(super) fn median<T>(samples: &[T], of: impl Fn(&T) -> f64) -> f64 {
 
 pub(super) fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64
+}
+
+/// Returns the size of all files in a directory.
+pub(super) fn size_on_disk(path: &Path) -> f64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size_on_disk(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0.0, |file| file.len() as f64),
+    }
 }
 
 #[cfg(test)]

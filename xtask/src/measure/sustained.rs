@@ -6,7 +6,7 @@
 //! Raft, and a log that is not synced.
 
 mod cpu;
-mod rocksdb;
+pub(super) mod rocksdb;
 mod slow_store;
 
 use std::fs;
@@ -20,7 +20,7 @@ use kiva_launcher::{ProcessCluster, output};
 use serde_json::Value;
 
 use super::bench::{BenchReports, RunningBench, number};
-use super::sample::{mean, runtime};
+use super::sample::{mean, runtime, size_on_disk};
 use super::table::Table;
 use super::{CommonFlags, plot};
 use crate::servers;
@@ -366,14 +366,6 @@ fn written_bytes(directory: &Path) -> Result<f64> {
     let counters = fs::read_to_string(format!("/sys/dev/block/{}/stat", device.trim()))
         .context("--data-dir must be on a block device, with ext4 or XFS")?;
     Ok(512.0 * counters.split_whitespace().nth(6).context("no sectors written")?.parse::<f64>()?)
-}
-
-/// Returns the size of all files in a directory.
-fn size_on_disk(path: &Path) -> f64 {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| size_on_disk(&entry.path())).sum(),
-        Err(_) => path.metadata().map_or(0.0, |file| file.len() as f64),
-    }
 }
 
 impl SustainedRun {
