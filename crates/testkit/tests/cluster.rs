@@ -410,6 +410,23 @@ fn the_guarantees_hold_on_the_lsm_tree() {
     assert_eq!(pass(1).1, hashes[1], "not deterministic");
 }
 
+/// No client gets a wrong answer, and in the end every region has three whole replicas.
+#[test]
+fn flipped_bits_in_tables_and_blob_files_heal() {
+    use WorkloadKind::{Append, Bank, Placement};
+    let pass = |seed: u64| {
+        let kind = [Placement, Bank, Append][seed as usize % 3];
+        let run = simulate(seed, kind, FAULT_TIME, &EventTrace::default(), |config| {
+            config.stores = [3, 5][seed as usize % 2];
+            config.scheduler_places = true;
+            config.use_tree(seed);
+        });
+        run.unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name()))
+    };
+    let runs = Vec::from_iter((0..(seeds() / 5).max(6)).map(pass));
+    assert!(fault_count(&runs, "damaged files") > runs.len() as u64);
+}
+
 #[test]
 fn lists_stay_complete_with_spooled_snapshots() {
     let pass = |seed: u64| {

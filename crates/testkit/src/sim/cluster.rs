@@ -153,6 +153,8 @@ impl SimCluster {
         let handle = ClusterHandle::new();
         // Without a spare store a peer that has lost its log goes before its successor comes.
         let keeps_voters = config.scheduler_places && !config.has_administrator;
+        // So does a damaged one, but only one at a time.
+        let voters_min = REPLICAS - usize::from(config.damages_files());
         Self {
             rng: sim.rng.stream("world"),
             time: sim.time.clone(),
@@ -161,7 +163,7 @@ impl SimCluster {
             snapshot_net: SimNetwork::new(sim.rng.stream("streams"), LinkConditions::GOOD),
             rpc_net: SimNetwork::new(sim.rng.stream("door"), LinkConditions::GOOD),
             scheduler: SimScheduler::start(sim, &config, handle.clone()),
-            placement: RandomPlacement::new(if keeps_voters { REPLICAS } else { 0 }),
+            placement: RandomPlacement::new(if keeps_voters { voters_min } else { 0 }),
             handle,
             clock: sim.time.clock(),
             have_faults_ended: false,
@@ -367,6 +369,7 @@ impl SimCluster {
                 });
             }
             SimStep::Maintenance(position) => {
+                self.damage_files(position, sim);
                 let machine = &mut self.machines[position];
                 let next = machine.next_maintenance(now);
                 let local = machine.clock.now();
@@ -697,7 +700,10 @@ impl SystemUnderTest for SimCluster {
         if self.config.scheduler_places {
             self.check_placement()?;
         }
-        self.check_converged()
+        self.check_converged()?;
+        self.machines.iter().try_for_each(|machine| {
+            machine.dir.engine.check_space().map_err(|error| format!("{} {error}", machine.host))
+        })
     }
 
     fn last_message_at(&self) -> Option<Moment> {

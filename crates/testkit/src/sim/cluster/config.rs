@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, StoreId, fixtures};
+use kiva_engine::tree::Compression;
 use kiva_engine::{Size, tree};
 use kiva_kv::ApiVersion;
 use kiva_raftstore::options::Options;
@@ -194,8 +195,17 @@ impl SimConfig {
             threads: [2, 5][rng.index(2)],
             open_files: 16,
             free_bytes: |_| None,
+            compression: [Compression::Lz4, Compression::Zstd][rng.index(2)],
+            quarantines_damage: true,
+            scrub_interval: Duration::from_secs([1, 60][rng.index(2)]),
             ..tree::Options::default()
         });
+    }
+
+    /// Returns true if bits flip in the tables and blob files of the first store. Only the
+    /// scheduler's own placement replaces a damaged replica.
+    pub(super) fn damages_files(&self) -> bool {
+        self.tree.is_some() && self.scheduler_places && !self.has_administrator
     }
 
     /// Makes the stores host the scheduler's members.

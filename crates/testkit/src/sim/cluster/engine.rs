@@ -5,14 +5,19 @@
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
+use kiva_base::{KeyRange, RegionId};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::stats::WriteJob;
-use kiva_engine::tree::{Options, TreeEngine, TreeStep};
-use kiva_engine::{CompactionFilterFactory, Engine, EngineError};
+use kiva_engine::tree::{EngineLoad, Options, TreeEngine, TreeStep};
+use kiva_engine::{Cf, CompactionFilterFactory, Engine, EngineError, LostRange};
 
 use crate::sim::SimRng;
+
+/// Bytes of the index, filter and footer of a table, which here has only a few entries.
+const TABLE_OVERHEAD_BYTES: u64 = 160;
 
 /// Handle to an engine.
 #[derive(Clone)]
@@ -77,11 +82,53 @@ impl SimEngine {
 
     /// Passes pairs to the compaction filter: of a tree rarely, to let its levels grow.
     pub(super) fn compact(&self, rng: &mut SimRng) -> Result<(), EngineError> {
-        match self {
-            Self::Memory(engine) => engine.compact(),
-            Self::Tree(engine, _) if rng.index(8) == 0 => engine.compact(),
-            Self::Tree(engine, _) => engine.reclaim_space().map(drop),
+        let engine = match self {
+            Self::Memory(engine) => return engine.compact(),
+            Self::Tree(engine, _) => engine,
+        };
+        let done = match rng.index(8) {
+            0 => engine.compact(),
+            1 | 2 => {
+                let cf = Cf::ALL[rng.index(Cf::ALL.len())];
+                engine.compact_range(cf, &KeyRange::ALL).map(drop)
+            }
+            _ => engine.reclaim_space().map(drop),
+        };
+        // Such a request fails, and the engine goes on.
+        done.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })
+    }
+
+    /// Flips a bit in a file with data of clients. Returns false if there is none.
+    pub(super) fn flip_bit(&self, rng: &mut SimRng) -> bool {
+        let files = self.tree().map(|tree| tree.client_files()).unwrap_or_default();
+        let Some(path) = rng.choose(&files) else { return false };
+        let mut bytes = fs::read(path).expect("reads a file of the engine");
+        let position = rng.index(bytes.len());
+        bytes[position] ^= 1 << rng.index(8);
+        fs::write(path, bytes).expect("writes a file of the engine");
+        true
+    }
+
+    /// Reads all files. Returns true if no key of these ranges is lost, or about to be.
+    pub(super) fn is_whole(&self, ranges: &[(KeyRange, RegionId)]) -> bool {
+        let lost = self.tree().map(|tree| tree.verify(&mut |_| ()).expect("reads the files"));
+        let has_keys = |lost: &LostRange| ranges.iter().any(|(it, _)| it.overlaps(&lost.range));
+        !lost.iter().flatten().any(has_keys)
+    }
+
+    /// Checks that an idle tree ends within 1.5 times the size that a full compaction leaves.
+    pub(super) fn check_space(&self) -> Result<(), String> {
+        let Self::Tree(tree, options) = self else { return Ok(()) };
+        tree.settle().map_err(|error| format!("cannot settle: {error}"))?;
+        let stats = tree.stats();
+        let idle = stats.file_bytes;
+        let tables: u64 = stats.levels.iter().map(|level| level.tables).sum();
+        tree.compact().map_err(|error| format!("cannot compact: {error}"))?;
+        let live = tree.stats().file_bytes;
+        if idle > (live + tables * TABLE_OVERHEAD_BYTES) * 3 / 2 + options.memtable_bytes {
+            return Err(format!("keeps {idle} bytes for {live} of live data: {stats:?}"));
         }
+        Ok(())
     }
 
     /// Gives the background threads a turn, or lets the write pressure rise. Returns the name under
@@ -102,6 +149,11 @@ impl SimEngine {
             position @ 0..3 => TreeStep::FinishCompaction(position),
             3..7 => TreeStep::StartCompaction,
             7..10 => TreeStep::Flush,
+            10 | 11 => TreeStep::ServeReports,
+            12 => {
+                let load = [EngineLoad::Idle, EngineLoad::Busy][rng.index(2)];
+                TreeStep::Maintain(load, Duration::from_millis(200))
+            }
             _ => return Ok(None),
         };
         let before = tree.stats().written_bytes;

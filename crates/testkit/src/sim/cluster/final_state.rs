@@ -52,8 +52,12 @@ impl SimCluster {
         let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
         let members = if has_members { self.machines.len() } else { 0 };
         let others = self.machines.len() + 2 + usize::from(self.config.scheduler_term.is_some());
+        let is_whole = |machine: &super::Machine| {
+            machine.running().is_some_and(|it| machine.dir.engine.is_whole(&it.router.ranges()))
+        };
         self.placement.records().all(is_applied_everywhere)
             && sim.executor.count_of(|host| !host.is_client()) == members + others
+            && (!self.config.damages_files() || self.machines.iter().all(is_whole))
     }
 
     /// Checks that every store has exactly the regions that the scheduler expects, with the same
@@ -91,7 +95,9 @@ impl SimCluster {
                 if self.config.uses_transactions {
                     self.invariants.check_stale_reads_are_final(&*view)?;
                 }
-                found.push((machine.host, self.invariants.data_hash(&*view, &region.range)));
+                let host = machine.host;
+                let data = self.invariants.data_hash(&*view, &region.range);
+                found.push((host, data.map_err(|error| format!("{host} cannot read: {error}"))?));
             }
             if let Some((host, _)) = found.iter().find(|(_, data)| *data != found[0].1) {
                 let one = found[0].0;

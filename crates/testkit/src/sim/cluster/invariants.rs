@@ -26,7 +26,7 @@ use std::hash::{BuildHasher, Hasher};
 
 use kiva_base::map::SeededState;
 use kiva_base::{Epoch, KeyRange, PeerId, RegionId, StoreId, Timestamp};
-use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, ops_of};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Op, Order, ops_of};
 use kiva_raft::{Body, Entries, Entry, EntryId, Index, LogSlice, NodeId, Payload, RoleName, Term};
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
@@ -381,15 +381,21 @@ impl InvariantChecker {
                 ));
             }
             // The target of a merge may already own the keys of the source.
-            if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL) {
-                let data = self.data_hash(&*view, &record.region.range);
+            if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL)
+                // A damaged replica has to be whole only in the end.
+                && let Ok(data) = self.data_hash(&*view, &record.region.range)
+            {
                 self.compare(store, region, state.applied.index, data);
             }
         }
     }
 
     /// Hashes the readable data of a range.
-    pub(super) fn data_hash(&self, view: &dyn EngineSnapshot, range: &KeyRange) -> u64 {
+    pub(super) fn data_hash(
+        &self,
+        view: &dyn EngineSnapshot,
+        range: &KeyRange,
+    ) -> Result<u64, EngineError> {
         hash_data(view, range, self.gc_filter.and_then(|gc_filter| gc_filter(AFTER_ANY_RUN_MS)))
     }
 
@@ -537,14 +543,14 @@ fn hash_data(
     view: &dyn kiva_engine::EngineSnapshot,
     range: &KeyRange,
     mut judge: Option<Box<dyn DigestFilter>>,
-) -> u64 {
+) -> Result<u64, EngineError> {
     let mut hasher = SeededState::new(0).build_hasher();
     // The filter needs locks and write records first, to decide which values count.
     let records = [Cf::Lock, Cf::Write];
     let others = Cf::OF_CLIENTS.into_iter().filter(|cf| !records.contains(cf));
     for cf in records.into_iter().chain(others) {
         let mut pairs = view.iter(cf, range, Order::Forward);
-        while let Ok(Some((key, value))) = pairs.next() {
+        while let Some((key, value)) = pairs.next()? {
             if judge.as_mut().is_some_and(|judge| !judge.includes(cf, &key, &value)) {
                 continue;
             }
@@ -555,5 +561,5 @@ fn hash_data(
         }
         hasher.write_u8(cf.byte());
     }
-    hasher.finish()
+    Ok(hasher.finish())
 }
