@@ -74,6 +74,20 @@ groups:
           summary: "{{ $labels.instance }} has found replicas with different data."
           action: "Its log names region and peers. Compare them: kiva ctl region check ID."
 
+      - alert: KivaReplicaDamaged
+        expr: kiva_replicas_damaged > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read some keys, and has not been repaired yet."
+          action: "Start all other replicas; kiva ctl status names the regions."
+
+      - alert: KivaFilesDamaged
+        expr: increase(kiva_engine_damaged_files_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file."
+          action: "Check its disk. Its log names the file."
+
   - name: kiva.resources
     rules:
       - alert: KivaDiskFull

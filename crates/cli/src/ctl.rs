@@ -6,6 +6,7 @@
 mod auth;
 mod backup;
 mod cluster;
+mod compact;
 mod config;
 mod data;
 pub(crate) mod delete_range;
@@ -24,6 +25,7 @@ mod region_check;
 mod region_tree;
 mod restore;
 mod rule;
+mod salvage;
 mod scan;
 mod status;
 mod store;

@@ -71,6 +71,9 @@ pub(crate) fn from_store_start(error: StoreStartError) -> CliError {
         StoreStartError::Scheduler(
             SchedulerClientError::Unreachable { .. } | SchedulerClientError::Unanswered { .. },
         ) => CliError::new(ExitStatus::Unreachable, error),
+        error if error.is_damage() => CliError::refused(error).with_hint(
+            "if the directory is a copy, copy it again; otherwise see `kiva ctl data salvage`",
+        ),
         error => CliError::refused(error),
     }
 }

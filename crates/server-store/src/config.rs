@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kiva_engine::Size;
+use kiva_engine::tree::Compression;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 use kiva_scheduler::limits::LABELS_MAX;
@@ -68,6 +69,11 @@ pub struct StoreConfig {
     /// 256 MiB; 1/64 of a budget below 512 MiB, or beside `cache-bytes`. Larger memtables make
     /// fewer tables and longer restarts.
     pub memtable_bytes: Option<u64>,
+    /// Compression of the last level and of large values, from cluster version 5 on. Default
+    /// `zstd`. Choose `lz4` if the processor limits reads that miss the cache.
+    pub compression: EngineCompression,
+    /// Time in which the scrub reads all data once; 0 disables it. Default 7 days.
+    pub scrub_interval_ms: u64,
     /// Size in bytes above which a region is split. Default 384 MiB.
     pub region_max_bytes: u64,
     /// Size in bytes of the regions that such a split makes. Default 256 MiB. Choose it below
@@ -98,6 +104,25 @@ pub struct StoreConfig {
     pub connections: ConnectionConfig,
 }
 
+/// Value of the setting `compression`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EngineCompression {
+    /// LZ4, the faster one.
+    Lz4,
+    /// Zstandard, the stronger one.
+    Zstd,
+}
+
+impl From<EngineCompression> for Compression {
+    fn from(setting: EngineCompression) -> Self {
+        match setting {
+            EngineCompression::Lz4 => Self::Lz4,
+            EngineCompression::Zstd => Self::Zstd,
+        }
+    }
+}
+
 impl Default for StoreConfig {
     fn default() -> Self {
         Self {
@@ -116,6 +141,8 @@ impl Default for StoreConfig {
             memory_bytes: 0,
             cache_bytes: None,
             memtable_bytes: None,
+            compression: EngineCompression::Zstd,
+            scrub_interval_ms: kiva_engine::limits::SCRUB_INTERVAL.as_millis() as u64,
             region_max_bytes: DEFAULTS.region_bounds.max.bytes,
             region_piece_bytes: DEFAULTS.region_bounds.piece.bytes,
             region_max_keys: DEFAULTS.region_bounds.max.keys,

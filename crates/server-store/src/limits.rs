@@ -79,3 +79,6 @@ pub const SYNC_DELAY_US_MAX: u64 = 1_000_000;
 pub const THREADS_MAX: usize = 1024;
 
 const _: () = assert!(STORE_WORKING_BYTES + STORE_CACHE_BYTES_MIN <= STORE_MEMORY_BYTES_MIN);
+
+/// Damaged regions that a report names: as many as a line of the status has room for.
+pub(crate) const DAMAGED_REPORTED_MAX: usize = 8;

@@ -56,6 +56,13 @@ pub enum StoreStartError {
 
 kiva_server_transport::from_replica_errors!(StoreStartError);
 
+impl StoreStartError {
+    /// Returns true if a file of the engine is damaged or missing.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Replicas(ReplicaStartError::Engine(error)) if error.is_damage())
+    }
+}
+
 /// Handle of a running store.
 #[must_use = "a store runs until it is joined"]
 pub struct RunningStore {

@@ -24,6 +24,9 @@ fn write_sizes(stats: &EngineStats, out: &mut MetricsText) {
     out.gauge("kiva_engine_blob_files", "Files of separated values.").sample(&[], stats.blob_files);
     out.gauge("kiva_engine_garbage_bytes", "Parts of files that no table refers to.")
         .sample(&[], stats.garbage_bytes);
+    out.gauge("kiva_engine_data_bytes", "Parts of the files by whether a read can return them.")
+        .sample(&[("type", "live")], stats.live_bytes())
+        .sample(&[("type", "dead")], stats.dead_bytes());
     out.gauge("kiva_engine_memory_bytes", "Memory of the engine.")
         .sample(&[("type", "memtables")], stats.memtable_bytes)
         .sample(&[("type", "cache")], stats.cache_bytes);
@@ -52,6 +55,10 @@ fn write_work(stats: &EngineStats, out: &mut MetricsText) {
     for (cause, (_, duration)) in StallCause::ALL.iter().zip(stats.stalls) {
         stalled.sample(&[("cause", cause.name())], duration.as_secs_f64());
     }
+    out.counter("kiva_engine_scrubbed_bytes_total", "Bytes that the scrub has verified.")
+        .sample(&[], stats.scrubbed_bytes);
+    out.counter("kiva_engine_damaged_files_total", "Files in which damage was found.")
+        .sample(&[], stats.damaged_files);
     out.counter("kiva_engine_cache_reads_total", "Lookups in the block cache.")
         .sample(&[("result", "hit")], stats.cache_hits)
         .sample(&[("result", "miss")], stats.cache_misses);

@@ -64,6 +64,12 @@ pub enum InspectError {
     /// Failure of the engine.
     #[error(transparent)]
     Engine(#[from] EngineError),
+    /// A damaged file had the store's identity, or the state of its regions.
+    #[error("{path} is damaged, and has records of the store itself", path = path.display())]
+    OwnRecordsLost {
+        /// The file.
+        path: PathBuf,
+    },
     /// Unreadable metadata of the store.
     #[error(transparent)]
     Meta(#[from] MetaError),
@@ -71,7 +77,10 @@ pub enum InspectError {
 
 /// Path of a folder in a data directory. An empty or missing folder is an error, because opening
 /// would create it.
-fn existing_folder(data_dir: &Path, folder: &'static str) -> Result<PathBuf, InspectError> {
+pub(crate) fn existing_folder(
+    data_dir: &Path,
+    folder: &'static str,
+) -> Result<PathBuf, InspectError> {
     let path = data_dir.join(folder);
     match fs::read_dir(&path).map(|mut entries| entries.next().is_some()) {
         Ok(true) => Ok(path),
@@ -110,7 +119,7 @@ pub(crate) fn open_engine(data_dir: &Path) -> Result<TreeEngine, InspectError> {
     TreeEngine::open(path, options).map_err(open_error)
 }
 
-fn open_error(error: EngineError) -> InspectError {
+pub(crate) fn open_error(error: EngineError) -> InspectError {
     match error {
         EngineError::InUse { path } => InspectError::InUse { path },
         error => error.into(),

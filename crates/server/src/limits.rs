@@ -10,3 +10,6 @@ pub(crate) const REPLICA_LIST_BYTES_MAX: usize = 512 << 20;
 
 /// Longest rebuild of one replica, which may delete the keys of many regions.
 pub(crate) const REBUILD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Longest step of a manual compaction, which waits for the running ones, perhaps on a slow disk.
+pub(crate) const COMPACTION_STEP_TIMEOUT: Duration = Duration::from_secs(1_800);

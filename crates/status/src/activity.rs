@@ -36,6 +36,8 @@ pub struct StoreActivity {
     pub is_disk_full: bool,
     /// Replicas that have differed from their leader since the start.
     pub divergent_replicas: u64,
+    /// First regions whose replica has lost keys to a damaged file.
+    pub damaged_regions: Vec<u64>,
     /// True if it has certificates, and accepts plain connections nevertheless.
     pub accepts_plain: bool,
     /// Expiry of its certificate in Unix seconds.
@@ -58,6 +60,12 @@ pub struct EngineActivity {
     pub debt_bytes: u64,
     /// Parts of files that no table refers to.
     pub garbage_bytes: u64,
+    /// Bytes of its files that reads can return.
+    pub live_bytes: u64,
+    /// The other bytes: garbage, and deleted, replaced and expired data.
+    pub dead_bytes: u64,
+    /// Files in which damage was found since the start.
+    pub damaged_files: u64,
     /// Bytes written by flushes and ingestions.
     pub flushed_bytes: u64,
     /// Bytes written by compactions.

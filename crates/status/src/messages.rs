@@ -260,6 +260,19 @@ impl MessageList {
             let advice = "Keep its directory and its log, and check its memory and disk.";
             self.add(Error, "replicas_divergent", text, advice);
         }
+        let damaged_files = activity.engine.as_ref().map_or(0, |it| it.damaged_files);
+        if !activity.damaged_regions.is_empty() {
+            let ids = Vec::from_iter(activity.damaged_regions.iter().map(u64::to_string));
+            let noun = if ids.len() == 1 { "region" } else { "regions" };
+            let text = format!("Store {id} cannot read some keys of {noun} {}.", ids.join(", "));
+            let advice = "It is rebuilt from the other replicas once they are all up. If there is \
+                          none, restore the keys, or see `kiva ctl data salvage`.";
+            self.add(Error, "replica_damaged", text, advice);
+        } else if damaged_files > 0 {
+            let files = plural(damaged_files as usize, "damaged file");
+            let text = format!("Store {id} has found {files} since its start.");
+            self.add(Notice, "files_damaged", text, "Check its disk. Its log names the files.");
+        }
     }
 
     fn check_tls(&mut self, id: u64, activity: &StoreActivity, now_s: u64) {

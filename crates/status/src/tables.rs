@@ -129,12 +129,13 @@ pub fn failure_domains(status: &StatusDocument) -> StatusTable {
 
 /// Returns the table of the stores' engines.
 pub fn engines(status: &StatusDocument) -> StatusTable {
-    const HEADER: [&str; 11] = [
+    const HEADER: [&str; 12] = [
         "store",
+        "live",
+        "dead",
         "levels",
         "L0 runs",
         "debt",
-        "garbage",
         "flush/s",
         "compaction/s",
         "GC/s",
@@ -152,10 +153,12 @@ pub fn engines(status: &StatusDocument) -> StatusTable {
         let hits = engine.cache_hits.saturating_mul(100).checked_div(reads);
         [
             id.to_string(),
+            // An older store reports neither.
+            nonzero([("", engine.live_bytes)], bytes),
+            nonzero([("", engine.dead_bytes)], bytes),
             nonzero(levels, bytes),
             engine.l0_runs.to_string(),
             bytes(engine.debt_bytes),
-            bytes(engine.garbage_bytes),
             bytes(activity.per_second(engine.flushed_bytes)),
             bytes(activity.per_second(engine.compacted_bytes)),
             bytes(activity.per_second(engine.collected_bytes)),

@@ -1,4 +1,4 @@
-//! `kiva ctl data`: inspection of the data of a stopped store.
+//! `kiva ctl data`: inspection and salvage of the data of a stopped store.
 
 use std::path::PathBuf;
 
@@ -12,6 +12,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::json;
 
 use super::region::{bound, parse_region, peer, peer_object};
+use super::salvage;
 use crate::exit;
 
 /// Flags of `kiva ctl data`.
@@ -25,6 +26,8 @@ pub(crate) struct DataArgs {
 enum DataCommand {
     /// Show regions, column families and optionally keys in the data directory of a stopped store
     Inspect(InspectDataArgs),
+    /// List the keys that damaged files have cost a stopped store, and make it start again
+    Salvage(salvage::SalvageArgs),
 }
 
 /// Flags of `kiva ctl data inspect`.
@@ -84,7 +87,13 @@ impl From<CfArg> for Cf {
 
 /// Runs the command.
 pub(crate) fn run(args: &DataArgs, out: &mut Output) -> Result<ExitStatus, CliError> {
-    let DataCommand::Inspect(args) = &args.command;
+    match &args.command {
+        DataCommand::Inspect(args) => inspect(args, out),
+        DataCommand::Salvage(args) => salvage::run(args, out),
+    }
+}
+
+fn inspect(args: &InspectDataArgs, out: &mut Output) -> Result<ExitStatus, CliError> {
     let encoding = args.encoding.get();
     let data = Data::open(&args.data_dir).map_err(exit::from_inspection)?;
     let ident = data.ident().map_err(exit::from_inspection)?.ok_or_else(|| {

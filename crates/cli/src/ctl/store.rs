@@ -12,9 +12,9 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table, counted, thousands};
 use serde_json::{Map, Value, json};
 
-use super::drain;
 use super::region::{DetailLine, parse_store};
 use super::scan::{note_limit, parse_limit};
+use super::{compact, drain};
 
 /// Flags of `kiva ctl store`.
 #[derive(Debug, Args)]
@@ -45,6 +45,8 @@ enum StoreCommand {
     },
     /// Move all leaders away from a store before its restart, and wait for that
     Drain(drain::DrainArgs),
+    /// Free the disk space of deleted, replaced and expired data now
+    Compact(compact::CompactArgs),
     /// Set labels of a store, in addition to its own
     Label {
         /// Store id
@@ -102,6 +104,7 @@ pub(crate) async fn run(
         StoreCommand::Drain(ref args) => {
             drain::run(args, &scheduler, connection.timeout, out).await
         }
+        StoreCommand::Compact(ref args) => compact::run(args, &scheduler, connection, out).await,
         StoreCommand::Label { store, ref labels } => {
             let labels: Vec<_> =
                 labels.iter().map(|it| parse_label(it)).collect::<Result<_, _>>()?;
@@ -131,7 +134,11 @@ pub(crate) async fn run(
     }
 }
 
-async fn find(scheduler: &SchedulerClient, store: StoreId) -> Result<StoreDetail, CliError> {
+/// Returns the details of a store that has to exist.
+pub(super) async fn find(
+    scheduler: &SchedulerClient,
+    store: StoreId,
+) -> Result<StoreDetail, CliError> {
     scheduler.describe_store(store).await?.ok_or_else(|| {
         CliError::refused(format!("no store has the id {store}"))
             .with_hint("see `kiva ctl store list`")

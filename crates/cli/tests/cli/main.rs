@@ -17,6 +17,7 @@
 //! | `backup` | backup and restore |
 //! | `recover` | recovery from lost majorities |
 //! | `inspect` | consistency check, inspection of stopped stores |
+//! | `aging` | damaged files, salvage, manual compaction |
 //! | `limits` | requests past each limit, under a cap on memory |
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
@@ -25,6 +26,7 @@
 //! | `crash` | durability after `kill -9` under write load |
 
 mod accounts;
+mod aging;
 mod backup;
 mod bench;
 mod cluster;

@@ -83,7 +83,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ),
     ("kivapb.Changes", Client, "ScanChanges"),
     ("kivapb.RawSnapshots", Client, "Step"),
-    ("kivapb.Replicas", Operate, "Digest"),
+    ("kivapb.Replicas", Operate, "Digest Compact"),
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
     ("kivapb.Meeting", Node, "Introduce CheckMember"),

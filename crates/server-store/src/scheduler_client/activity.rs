@@ -16,7 +16,7 @@ use kiva_server_rpc::runtime::cores;
 use tokio::time::{sleep, timeout};
 
 use super::SchedulerConnection;
-use crate::limits::FIRST_ACTIVITY_DELAY;
+use crate::limits::{DAMAGED_REPORTED_MAX, FIRST_ACTIVITY_DELAY};
 
 /// Task that reports the activity of a store.
 pub(crate) struct ActivityTask {
@@ -80,6 +80,7 @@ impl ActivityTask {
             stage: it.longest_stage.name().into(),
         };
         let cpu = now.cpu.saturating_sub(before.cpu).div_duration_f64(interval) / cores() as f64;
+        let damaged = self.executor.router().damaged_regions();
         let tls = self.dialer.tls_status();
         let expiry_s = tls.iter().flat_map(|tls| &tls.certificates).map(|it| it.not_after_s).min();
         ReportActivityRequest {
@@ -95,6 +96,7 @@ impl ActivityTask {
             cpu_percent: (cpu * 100.0) as u64,
             is_disk_full: self.log.is_disk_space_low(),
             divergent_replicas: self.executor.router().consistency_results().divergent(),
+            damaged_regions: damaged.iter().take(DAMAGED_REPORTED_MAX).map(|it| it.get()).collect(),
             slow_queries: self.executor.take_slowest().into_iter().map(slow).collect(),
             accepts_plain: tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Accept),
             certificate_expiry_s: expiry_s.map_or(0, |it| it.max(1).cast_unsigned()),
@@ -116,6 +118,9 @@ fn engine_report(before: &ActivityTotals, now: &ActivityTotals) -> EngineReport 
         l0_runs: now.engine.l0_runs as u64,
         debt_bytes: now.engine.debt_bytes,
         garbage_bytes: now.engine.garbage_bytes,
+        live_bytes: now.engine.live_bytes(),
+        dead_bytes: now.engine.dead_bytes(),
+        damaged_files: now.engine.damaged_files,
         flushed_bytes: written(WriteJob::Flush) + written(WriteJob::Ingestion),
         compacted_bytes: written(WriteJob::Compaction),
         collected_bytes: written(WriteJob::GarbageCollection),

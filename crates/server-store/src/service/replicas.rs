@@ -1,17 +1,20 @@
-//! `kivapb.Replicas`: digests of replicas, with which administrators compare them.
+//! `kivapb.Replicas`: digests of replicas, with which administrators compare them, and manual
+//! compactions.
 
 use std::sync::Arc;
 
 use kiva_api::placement::{ColumnFamilyDigest, ReplicaDigest};
-use kiva_base::{RaftTerm, RegionId};
+use kiva_base::{Key, RaftTerm, RegionId};
+use kiva_kv::limits::KEY_SIZE_MAX;
+use kiva_kv::manual_compaction::ManualCompaction;
 use kiva_kv::{ApiVersion, digest_filter};
 use kiva_proto::kivapb::replicas_server::{Replicas, ReplicasServer};
-use kiva_proto::kivapb::{DigestRequest, DigestResponse};
+use kiva_proto::kivapb::{CompactRequest, CompactResponse, DigestRequest, DigestResponse};
 use kiva_raftstore::digest::{self, Digest, DigestFilter};
 use kiva_raftstore::router::Router;
 use kiva_server_rpc::runtime::blocking;
 use kiva_server_transport::network::LocalStore;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 /// Service of one store. Clones share the semaphore.
@@ -20,7 +23,7 @@ pub struct ReplicasService {
     local: LocalStore,
     api: ApiVersion,
     router: Router,
-    /// Permits one digest at a time, because each reads a whole region from the disk.
+    /// Permits one call at a time, because each reads hundreds of megabytes from the disk.
     permit: Arc<Semaphore>,
 }
 
@@ -34,6 +37,21 @@ impl ReplicasService {
     pub fn into_server(self) -> ReplicasServer<Self> {
         ReplicasServer::new(self)
     }
+
+    fn check_store(&self, store_id: u64) -> Result<(), Status> {
+        if store_id != self.local.store.get() {
+            return Err(Status::failed_precondition(format!(
+                "store {store_id} is called, this is store {}",
+                self.local.store
+            )));
+        }
+        Ok(())
+    }
+
+    async fn take_turn(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let permit = Arc::clone(&self.permit).acquire_owned().await;
+        permit.map_err(|_| Status::unavailable("the store is shutting down"))
+    }
 }
 
 #[tonic::async_trait]
@@ -43,19 +61,13 @@ impl Replicas for ReplicasService {
         request: Request<DigestRequest>,
     ) -> Result<Response<DigestResponse>, Status> {
         let DigestRequest { store_id, region_id, readable_at_ms } = request.into_inner();
-        if store_id != self.local.store.get() {
-            return Err(Status::failed_precondition(format!(
-                "store {store_id} is called, this is store {}",
-                self.local.store
-            )));
-        }
+        self.check_store(store_id)?;
         let region = RegionId::new(region_id)
             .ok_or_else(|| Status::invalid_argument("`region_id` is zero"))?;
         let mut filter = digest_filter(self.api)(readable_at_ms);
         // Taken before the wait: snapshots from the same moment on all stores usually agree.
         let view = self.router.engine().snapshot();
-        let permit = Arc::clone(&self.permit).acquire_owned().await;
-        let permit = permit.map_err(|_| Status::unavailable("the store is shutting down"))?;
+        let permit = self.take_turn().await?;
         let read = move || {
             let _turn = permit;
             let filter = filter.as_mut().map(|filter| &mut **filter as &mut dyn DigestFilter);
@@ -63,6 +75,30 @@ impl Replicas for ReplicasService {
         };
         let found = blocking(read).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(DigestResponse { replica: found.map(|found| describe(found).encode()) }))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactRequest>,
+    ) -> Result<Response<CompactResponse>, Status> {
+        let CompactRequest { store_id, raw_prefix, txn_prefix, position } = request.into_inner();
+        self.check_store(store_id)?;
+        if raw_prefix.len().max(txn_prefix.len()) > KEY_SIZE_MAX {
+            return Err(Status::invalid_argument("the prefix is longer than any key"));
+        }
+        let compaction = ManualCompaction::new(self.api, &Key(raw_prefix), &Key(txn_prefix));
+        let engine = self.router.engine().clone();
+        let permit = self.take_turn().await?;
+        let step = move || {
+            let _turn = permit;
+            compaction.step(&*engine, &position)
+        };
+        let done = blocking(step).await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(CompactResponse {
+            position: done.position,
+            remaining_bytes: done.remaining_bytes,
+            file_bytes: self.router.engine().stats().file_bytes,
+        }))
     }
 }
 

@@ -134,6 +134,8 @@ impl StoreMetrics {
         out.counter("kiva_replicas_compared_total", "Comparisons of the replicas of a region.")
             .sample(&[("result", "equal")], compared.consistent())
             .sample(&[("result", "different")], compared.divergent());
+        out.gauge("kiva_replicas_damaged", "Replicas that have lost keys to a damaged file.")
+            .sample(&[], router.damaged_regions().len());
         out.counter("tikv_critical_error_total", "Events that need an administrator.")
             .sample(&[("type", "replicas_differ")], compared.divergent());
         out.gauge("tikv_gcworker_autogc_safe_point", "Timestamp below which versions are removed.")

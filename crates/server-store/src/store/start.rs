@@ -163,6 +163,9 @@ impl<'a> StoreStart<'a> {
                 threads => 1 + threads,
             },
             open_files: kiva_server_rpc::resources::engine_open_files(),
+            compression: self.config.compression.into(),
+            quarantines_damage: true,
+            scrub_interval: Duration::from_millis(self.config.scrub_interval_ms),
             compaction_filter: Some(gc_filter.clone()),
             ..Default::default()
         };

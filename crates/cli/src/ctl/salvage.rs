@@ -1,0 +1,138 @@
+//! `kiva ctl data salvage`: names the lost keys of a stopped store, and makes it start again.
+
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+
+use clap::Args;
+use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, counted};
+use kiva_console::progress;
+use kiva_server::inspect::InspectError;
+use kiva_server::salvage::{LostKeys, Salvage};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde_json::json;
+
+use super::delete_range::is_confirmed;
+use super::region::bound;
+use crate::exit;
+
+/// Flags of `kiva ctl data salvage`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Reads all data, lists the keys that damaged or missing files have cost, and \
+asks before it changes anything. A region with other replicas is rebuilt from them after the start. \
+In a region without, the listed keys are afterwards missing or have older values, and a \
+transaction may be visible in part: write them again, or restore them. Keys are shown as stored.
+
+Examples:
+  kiva ctl data salvage --data-dir data/store-0 --dry-run
+  kiva ctl data salvage --data-dir data/store-0 --yes"
+)]
+pub(crate) struct SalvageArgs {
+    /// Data directory of the store
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Only list the lost keys
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, CliError> {
+    let salvage = Salvage::open(&args.data_dir).map_err(failure)?;
+    let bar = progress::over_bytes(Some(salvage.size())).with_message("verifying");
+    let lost = salvage.verify(&mut |bytes| bar.inc(bytes));
+    bar.finish_and_clear();
+    let lost = lost.map_err(failure)?;
+    show(&lost, args.encoding.get(), out)?;
+    let files = salvage.damaged_files();
+    let is_intact = lost.is_empty() && files == 0;
+    let is_applied = !is_intact && !args.dry_run;
+    if is_applied {
+        if !salvage.can_rebuild() && lost.iter().any(LostKeys::is_replicated) {
+            return Err(CliError::refused(
+                "before cluster version 5, a salvaged replica would differ from the others unnoticed",
+            )
+            .with_hint("remove this store, and add an empty one: the others have its data"));
+        }
+        out.flush()?;
+        confirm(args, &lost)?;
+        salvage.apply().map_err(failure)?;
+    }
+    let summary = json!({ "kind": "summary", "damaged_files": files, "salvaged": is_applied });
+    out.answer(&summary, || match (is_intact, is_applied) {
+        (true, _) => "all data is intact".into(),
+        (false, false) => {
+            format!("{} lost; nothing was changed", counted(lost.len() as u64, "range"))
+        }
+        (false, true) => "salvaged: start the store".into(),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+fn confirm(args: &SalvageArgs, lost: &[LostKeys]) -> Result<(), CliError> {
+    let given_up = lost.iter().filter(|it| !it.is_replicated()).count() as u64;
+    if args.yes || given_up == 0 {
+        return Ok(());
+    }
+    let question = format!("give up the keys of {}?", counted(given_up, "range"));
+    let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if is_terminal && is_confirmed(&question, &mut io::stdin().lock(), &mut io::stderr().lock())? {
+        return Ok(());
+    }
+    Err(CliError::refused("nothing was changed")
+        .with_hint("copy the directory, and add --yes to give up the listed keys"))
+}
+
+fn failure(error: InspectError) -> CliError {
+    match error {
+        InspectError::OwnRecordsLost { .. } | InspectError::Meta(_) => CliError::refused(error)
+            .with_hint("replace the store by an empty one; without replicas, restore a backup"),
+        error => exit::from_inspection(error),
+    }
+}
+
+fn show(lost: &[LostKeys], encoding: Encoding, out: &mut Output) -> Result<(), CliError> {
+    if out.is_json() {
+        return Ok(lost.iter().try_for_each(|keys| out.object(&LostLine(keys)))?);
+    }
+    let mut table = Table::new(&["region", "family", "start", "end", "file", "remedy"]);
+    for keys in lost {
+        table.row([
+            keys.region.id.to_string(),
+            keys.cf.name().to_owned(),
+            bound(keys.range.start(), "-∞", encoding),
+            bound(keys.range.end(), "+∞", encoding),
+            keys.path.file_name().unwrap_or_default().display().to_string(),
+            if keys.is_replicated() { "rebuilt from replicas" } else { "none: only copy" }.into(),
+        ]);
+    }
+    if !lost.is_empty() {
+        out.table(&table)?;
+    }
+    Ok(())
+}
+
+/// JSON object of a lost range.
+struct LostLine<'a>(&'a LostKeys);
+
+impl Serialize for LostLine<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(keys) = self;
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("kind", "lost")?;
+        map.serialize_entry("region", &keys.region.id.get())?;
+        map.serialize_entry("family", keys.cf.name())?;
+        serialize_bytes(&mut map, "start", keys.range.start())?;
+        serialize_bytes(&mut map, "end", keys.range.end())?;
+        map.serialize_entry("file", &keys.path.to_string_lossy())?;
+        map.serialize_entry("is_replicated", &keys.is_replicated())?;
+        map.end()
+    }
+}

@@ -1,0 +1,163 @@
+//! Damaged files and dead data: repair from replicas, salvage, and manual compaction.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kiva_engine::tree::{Options, TreeEngine};
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::cluster::{objects, replicated};
+use crate::monitoring::eventually;
+use crate::process::{CommandResult, Server, kiva};
+
+/// Number of keys with each prefix.
+const KEYS: usize = 40;
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("a name that we chose")
+}
+
+fn playground(directory: &TempDir, stores: &str) -> Server {
+    Server::playground(&["--stores", stores, "--data-dir", text(directory.path())])
+}
+
+/// Returns 32 KiB of digits that hardly repeat.
+fn value(number: usize) -> String {
+    let word = |position| kiva_base::split_mix::mix((number << 20 | position) as u64);
+    (0..2_048).map(|position| format!("{:016x}", word(position))).collect()
+}
+
+/// Writes large values below a prefix, and returns them as CSV.
+fn import(server: &Server, directory: &TempDir, mode: &str, prefix: &str) -> String {
+    let rows = (0..KEYS).map(|number| format!("{prefix}{number:02},{}\n", value(number)));
+    let rows: String = ["key,value\n".to_owned()].into_iter().chain(rows).collect();
+    let file = directory.path().join("rows.csv");
+    fs::write(&file, &rows).expect("writes");
+    server.ctl(&["import", mode, "--format", "csv", text(&file)]).done();
+    rows
+}
+
+fn compact(server: &Server, more: &[&str]) -> Vec<Value> {
+    objects(&server.ctl(&[&["store", "compact", "--json"], more].concat()).done())
+}
+
+/// Returns the blob file of a stopped store.
+fn largest_file(store: &Path) -> PathBuf {
+    let engine = TreeEngine::open_for_salvage(&store.join("data"), Options::default());
+    let files = engine.expect("the store has stopped").client_files().into_iter();
+    files.max_by_key(|file| fs::metadata(file).expect("exists").len()).expect("has files")
+}
+
+fn flip_bit(path: &Path) {
+    let mut bytes = fs::read(path).expect("reads");
+    let middle = bytes.len() / 2 + 100;
+    bytes[middle] ^= 1;
+    fs::write(path, bytes).expect("writes");
+}
+
+/// Returns the ids of the voters of the first region.
+fn voters(server: &Server) -> Vec<Value> {
+    let region = objects(&server.ctl(&["region", "find", "a/", "--json"]).done()).remove(0);
+    let peers = region["peers"].as_array().expect("a list").iter();
+    peers.filter(|peer| peer["is_learner"] == false).map(|peer| peer["id"].clone()).collect()
+}
+
+fn salvage(store: &Path, more: &[&str]) -> CommandResult {
+    kiva(&[&["ctl", "data", "salvage", "--data-dir", text(store)], more].concat())
+}
+
+#[test]
+fn a_manual_compaction_frees_the_deleted_keys_with_its_prefix() {
+    let directory = TempDir::new().unwrap();
+    let server = playground(&directory, "1");
+    let kept = import(&server, &directory, "--txn", "kept/");
+    compact(&server, &[]);
+    import(&server, &directory, "--raw", "gone/");
+    let size = |more: &[&str]| compact(&server, more)[0]["bytes_after"].as_u64().unwrap();
+    let full = size(&[]);
+    for number in 0..KEYS {
+        server.ctl(&["raw", "delete", &format!("gone/{number:02}")]).done();
+    }
+    let half = size(&["--prefix", "gone/"]);
+    assert!((full * 2 / 5..full * 3 / 5).contains(&half), "{half} of {full}");
+    assert_eq!(server.ctl(&["export", "--txn", "--format", "csv", "-"]).done(), kept);
+    assert_eq!(server.ctl(&["store", "compact", "99"]).code, Some(1));
+    assert_eq!(server.ctl(&["store", "compact", "--prefix", ""]).code, Some(2));
+}
+
+#[test]
+fn a_flipped_bit_fails_no_call_and_its_replica_is_rebuilt() {
+    let directory = TempDir::new().unwrap();
+    let server = playground(&directory, "3");
+    replicated(&server, 3);
+    let rows = import(&server, &directory, "--raw", "a/");
+    assert_eq!(compact(&server, &[]).len(), 3);
+    let before = voters(&server);
+    server.signal(Signal::TERM);
+    // One of the two is likely to lead.
+    let damaged = ["store-0", "store-1"].map(|store| directory.path().join(store));
+    for store in &damaged {
+        flip_bit(&largest_file(store));
+    }
+
+    // Only the scrub reads the files of a follower.
+    let config = directory.path().join("kiva.toml");
+    fs::write(&config, "[store]\nscrub-interval-ms = 3000").unwrap();
+    let flags = ["--stores", "3", "--data-dir", text(directory.path()), "--config", text(&config)];
+    let server = Server::playground(&flags);
+    eventually(|| {
+        assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
+        let now = voters(&server);
+        (now.len() == 3 && now.iter().filter(|it| !before.contains(it)).count() == 2).then_some(())
+    });
+    server.signal(Signal::TERM);
+    for store in &damaged {
+        assert!(salvage(store, &["--dry-run"]).done().contains("all data is intact"));
+    }
+}
+
+#[test]
+fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
+    let directory = TempDir::new().unwrap();
+    let store = directory.path().join("store-0");
+    let server = playground(&directory, "1");
+    import(&server, &directory, "--raw", "a/");
+    compact(&server, &[]);
+    server.signal(Signal::TERM);
+    flip_bit(&largest_file(&store));
+
+    let server = playground(&directory, "1");
+    let get = |server: &Server, number| server.ctl(&["raw", "get", &format!("a/{number:02}")]);
+    let failed = Vec::from_iter((0..KEYS).filter(|number| {
+        let read = get(&server, *number);
+        assert!(
+            read.stdout.trim() == value(*number) || read.stderr.contains("damaged"),
+            "{read:?}"
+        );
+        read.code != Some(0)
+    }));
+    let [lost] = failed[..] else { panic!("one bit costs one value: {failed:?}") };
+    server.wait_for_log("kiva ctl data salvage");
+    assert!(salvage(&store, &[]).stderr.contains("stop the store first"));
+    server.signal(Signal::TERM);
+
+    let refused = salvage(&store, &[]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("--yes"), "{refused:?}");
+    assert!(refused.stdout.contains(&format!("a/{lost:02}")), "{refused:?}");
+    let lines = objects(&salvage(&store, &["--yes", "--json"]).done());
+    assert_eq!((lines.len(), &lines[1]["salvaged"]), (2, &Value::from(true)), "{lines:?}");
+    let server = playground(&directory, "1");
+    let keys = server.ctl(&["export", "--raw", "--format", "csv", "-"]).done().lines().count();
+    assert_eq!(keys, KEYS, "the head, and all keys but one");
+    server.signal(Signal::TERM);
+
+    fs::remove_file(largest_file(&store)).unwrap();
+    let ports = ["--port", "0", "--store-port", "0", "--status-port", "0"];
+    let flags = ["playground", "--stores", "1", "--data-dir", text(directory.path())];
+    let refused = kiva(&[&flags[..], &ports].concat());
+    assert!(refused.stderr.contains("kiva ctl data salvage"), "{refused:?}");
+    salvage(&store, &["--yes"]).done();
+    playground(&directory, "1").ctl(&["raw", "put", "a/00", "again"]).done();
+}

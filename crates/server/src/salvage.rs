@@ -1,0 +1,101 @@
+//! Salvage of a stopped store with damaged or missing files of its engine.
+//!
+//! A region with other replicas gives up nothing: its ranges stay marked as lost, and the replica is
+//! rebuilt after the start. Only a region without another copy becomes readable as it is.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kiva_base::{KeyRange, Region};
+use kiva_engine::tree::{Options, TreeEngine};
+use kiva_engine::{Cf, Engine};
+use kiva_kv::GcCompactionFilter;
+use kiva_raftstore::meta;
+use kiva_raftstore::snapshot::subtract;
+use kiva_server_transport::replicas::ENGINE_FOLDER;
+
+use crate::inspect::{InspectError, existing_folder, open_error};
+use crate::limits::INSPECT_CACHE_BYTES;
+
+/// Engine of a stopped store, which is locked meanwhile.
+pub struct Salvage {
+    engine: TreeEngine,
+    regions: Vec<Region>,
+}
+
+/// Stored keys of a region that cannot be read.
+#[derive(Debug)]
+pub struct LostKeys {
+    /// The region.
+    pub region: Region,
+    /// Family of the keys.
+    pub cf: Cf,
+    /// The keys.
+    pub range: KeyRange,
+    /// The damaged file.
+    pub path: PathBuf,
+}
+
+impl LostKeys {
+    /// Returns true if another store has the keys.
+    pub fn is_replicated(&self) -> bool {
+        self.region.peers.len() > 1
+    }
+}
+
+impl Salvage {
+    /// Opens the directory of a store. Fails if the store's own records are damaged.
+    pub fn open(data_dir: &Path) -> Result<Self, InspectError> {
+        let path = existing_folder(data_dir, ENGINE_FOLDER)?;
+        let open = |compaction_filter| {
+            let cache_bytes = INSPECT_CACHE_BYTES;
+            let options = Options { cache_bytes, compaction_filter, ..Default::default() };
+            TreeEngine::open_for_salvage(&path, options).map_err(open_error)
+        };
+        let ident = meta::load_ident(&*open(None)?.snapshot())?;
+        // It removes nothing, but tells new tables which part of a value the store needs at hand.
+        let engine = open(ident.map(|it| Arc::new(GcCompactionFilter::new(it.api)) as _))?;
+        let regions = meta::load_regions(&*engine.snapshot())?;
+        Ok(Self { engine, regions: regions.into_iter().map(|(it, _)| it.region).collect() })
+    }
+
+    /// Returns about the bytes that [`Self::verify`] reads.
+    pub fn size(&self) -> u64 {
+        self.engine.stats().levels.iter().map(|level| level.bytes).sum()
+    }
+
+    /// Reads all data, and returns the keys that are lost. Changes nothing.
+    pub fn verify(&self, on_progress: &mut dyn FnMut(u64)) -> Result<Vec<LostKeys>, InspectError> {
+        let mut found = Vec::new();
+        for lost in self.engine.verify(on_progress)? {
+            if lost.cf == Cf::Local {
+                return Err(InspectError::OwnRecordsLost { path: lost.path });
+            }
+            let regions = self.regions.iter().filter(|it| it.range.overlaps(&lost.range));
+            found.extend(regions.map(|region| LostKeys {
+                region: region.clone(),
+                cf: lost.cf,
+                range: lost.range.intersect(&region.range),
+                path: lost.path.clone(),
+            }));
+        }
+        Ok(found)
+    }
+
+    /// Returns the number of damaged files that [`Self::verify`] has found. Some may cost no key.
+    pub fn damaged_files(&self) -> u64 {
+        self.engine.stats().damaged_files
+    }
+
+    /// Returns true if the store can remember to have a replica rebuilt.
+    pub fn can_rebuild(&self) -> bool {
+        self.engine.records_lost_ranges()
+    }
+
+    /// Drops the damage, and gives up the lost keys of the regions without another replica.
+    pub fn apply(&self) -> Result<(), InspectError> {
+        let replicated = self.regions.iter().filter(|region| region.peers.len() > 1);
+        let replicated = Vec::from_iter(replicated.map(|region| region.range.clone()));
+        Ok(self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?)
+    }
+}
