@@ -35,8 +35,8 @@ pub struct GcWorker {
 
 impl GcWorker {
     /// Runs one pass over all regions of the store, in small batches: removes the versions that no
-    /// read at or above `safe_point` needs. Returns the number of removed records. Skips the rest of
-    /// a damaged region, and stops at any other error.
+    /// read at or above `safe_point` needs. Returns the number of removed records. Skips the rest
+    /// of a damaged region, and stops at any other error.
     pub async fn run(
         &mut self,
         executor: &Executor,

@@ -1,12 +1,12 @@
 //! Salvage of a stopped store with damaged or missing files of its engine.
 //!
-//! A region with other replicas gives up nothing: its ranges stay marked as lost, and the replica is
-//! rebuilt after the start. Only a region without another copy becomes readable as it is.
+//! A region with other replicas gives up nothing: its ranges stay marked as lost, and the replica
+//! is rebuilt after the start. Only a region without another copy becomes readable as it is.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kiva_base::{KeyRange, Region};
+use kiva_base::{KeyRange, PeerRole, Region, StoreId};
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{Cf, Engine};
 use kiva_kv::GcCompactionFilter;
@@ -20,6 +20,7 @@ use crate::limits::INSPECT_CACHE_BYTES;
 /// Engine of a stopped store, which is locked meanwhile.
 pub struct Salvage {
     engine: TreeEngine,
+    store: Option<StoreId>,
     regions: Vec<Region>,
 }
 
@@ -34,13 +35,8 @@ pub struct LostKeys {
     pub range: KeyRange,
     /// The damaged file.
     pub path: PathBuf,
-}
-
-impl LostKeys {
-    /// Returns true if another store has the keys.
-    pub fn is_replicated(&self) -> bool {
-        self.region.peers.len() > 1
-    }
+    /// True if another store has the keys.
+    pub is_replicated: bool,
 }
 
 impl Salvage {
@@ -56,7 +52,8 @@ impl Salvage {
         // It removes nothing, but tells new tables which part of a value the store needs at hand.
         let engine = open(ident.map(|it| Arc::new(GcCompactionFilter::new(it.api)) as _))?;
         let regions = meta::load_regions(&*engine.snapshot())?;
-        Ok(Self { engine, regions: regions.into_iter().map(|(it, _)| it.region).collect() })
+        let regions = regions.into_iter().map(|(record, _)| record.region).collect();
+        Ok(Self { engine, store: ident.map(|it| it.store), regions })
     }
 
     /// Returns about the bytes that [`Self::verify`] reads.
@@ -77,6 +74,7 @@ impl Salvage {
                 cf: lost.cf,
                 range: lost.range.intersect(&region.range),
                 path: lost.path.clone(),
+                is_replicated: self.is_replicated(region),
             }));
         }
         Ok(found)
@@ -94,8 +92,13 @@ impl Salvage {
 
     /// Drops the damage, and gives up the lost keys of the regions without another replica.
     pub fn apply(&self) -> Result<(), InspectError> {
-        let replicated = self.regions.iter().filter(|region| region.peers.len() > 1);
+        let replicated = self.regions.iter().filter(|region| self.is_replicated(region));
         let replicated = Vec::from_iter(replicated.map(|region| region.range.clone()));
         Ok(self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?)
+    }
+
+    /// Returns true if a region has a voter elsewhere. A learner may still wait for its snapshot.
+    fn is_replicated(&self, region: &Region) -> bool {
+        region.peers.iter().any(|it| it.role == PeerRole::Voter && Some(it.store) != self.store)
     }
 }

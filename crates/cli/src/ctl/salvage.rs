@@ -55,9 +55,9 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
     let is_intact = lost.is_empty() && files == 0;
     let is_applied = !is_intact && !args.dry_run;
     if is_applied {
-        if !salvage.can_rebuild() && lost.iter().any(LostKeys::is_replicated) {
+        if !salvage.can_rebuild() && lost.iter().any(|it| it.is_replicated) {
             return Err(CliError::refused(
-                "before cluster version 5, a salvaged replica would differ from the others unnoticed",
+                "below cluster version 5, a salvaged replica would differ from the others",
             )
             .with_hint("remove this store, and add an empty one: the others have its data"));
         }
@@ -77,7 +77,7 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
 }
 
 fn confirm(args: &SalvageArgs, lost: &[LostKeys]) -> Result<(), CliError> {
-    let given_up = lost.iter().filter(|it| !it.is_replicated()).count() as u64;
+    let given_up = lost.iter().filter(|it| !it.is_replicated).count() as u64;
     if args.yes || given_up == 0 {
         return Ok(());
     }
@@ -110,7 +110,7 @@ fn show(lost: &[LostKeys], encoding: Encoding, out: &mut Output) -> Result<(), C
             bound(keys.range.start(), "-∞", encoding),
             bound(keys.range.end(), "+∞", encoding),
             keys.path.file_name().unwrap_or_default().display().to_string(),
-            if keys.is_replicated() { "rebuilt from replicas" } else { "none: only copy" }.into(),
+            if keys.is_replicated { "rebuilt from replicas" } else { "none: only copy" }.into(),
         ]);
     }
     if !lost.is_empty() {
@@ -132,7 +132,7 @@ impl Serialize for LostLine<'_> {
         serialize_bytes(&mut map, "start", keys.range.start())?;
         serialize_bytes(&mut map, "end", keys.range.end())?;
         map.serialize_entry("file", &keys.path.to_string_lossy())?;
-        map.serialize_entry("is_replicated", &keys.is_replicated())?;
+        map.serialize_entry("is_replicated", &keys.is_replicated)?;
         map.end()
     }
 }

@@ -34,8 +34,8 @@ impl TreeEngine {
         Self::open_without_threads(path, options, true, Tolerance::Anything)
     }
 
-    /// Reads all data, and returns the ranges that are lost. Changes nothing. `on_progress` gets the
-    /// bytes of each table.
+    /// Reads all data, and returns the ranges that are lost. Changes nothing. `on_progress` gets
+    /// the bytes of each table.
     pub fn verify(&self, on_progress: &mut dyn FnMut(u64)) -> Result<Vec<LostRange>> {
         let version = self.shared.views.current().version.clone();
         let mut all = VersionBuilder::new(&version);

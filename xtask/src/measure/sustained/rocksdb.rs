@@ -9,7 +9,8 @@ use anyhow::{Context, Result};
 use super::{KEY_SIZE, Plan, SustainedRun, describe_compactions, size_on_disk, written_bytes};
 
 /// Settings of RocksDB that match those of a store.
-pub(in crate::measure) const FLAGS: &str = "--write_buffer_size=67108864 --max_write_buffer_number=4 \
+pub(in crate::measure) const FLAGS: &str = "--write_buffer_size=67108864 \
+    --max_write_buffer_number=4 \
     --max_background_jobs=3 --level_compaction_dynamic_level_bytes=1 --bytes_per_sync=1048576 \
     --target_file_size_base=67108864 --compression_type=lz4 --min_level_to_compress=2 \
     --compression_ratio=1 --bloom_bits=10 --cache_index_and_filter_blocks=1 \

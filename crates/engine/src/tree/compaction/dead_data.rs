@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | parts of files that no table refers to | the manifest | [garbage collection](super::gc) |
 //! | expired pairs | the expiries of each table | a rewrite of that table |
-//! | deleted and replaced pairs | [measuring](super::measure) the table above | its compaction into the last level |
+//! | deleted and replaced pairs | [measuring](super::measure) the table above | its compaction |
 //!
 //! The last two turn separated values into the first kind. They run while the sum exceeds its
 //! share, the best ratio of freed to written bytes first.

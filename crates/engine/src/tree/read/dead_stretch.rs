@@ -55,7 +55,8 @@ impl DeadStretch {
         }
         let in_tables = self.dead - self.dead_in_memtables;
         if in_tables >= DEAD_STRETCH_MIN {
-            let (low, high) = ((&self.first).min(&self.last), (&self.first).max(&self.last));
+            let low = (&self.first).min(&self.last);
+            let high = (&self.first).max(&self.last);
             view.store.reports.on_dead_stretch(KeySpan::inclusive(low, high), in_tables);
         }
     }

@@ -92,7 +92,8 @@ impl Memtable {
         self.hidden_bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts steps of a scan over dead entries. Returns true once they have cost more than a flush.
+    /// Counts steps of a scan over dead entries. Returns true once they have cost more than a
+    /// flush.
     pub(crate) fn add_dead_steps(&self, steps: u64) -> bool {
         let total = self.dead_steps.fetch_add(steps, Ordering::Relaxed) + steps;
         total >= DEAD_STEPS_MAX + self.size() / FLUSH_BYTES_PER_DEAD_STEP

@@ -118,14 +118,16 @@ fn an_idle_engine_ends_near_its_live_data_after_any_history() {
         let mut state = seed;
         let mut random = |below: u32| (split_mix::next(&mut state) % u64::from(below)) as u32;
         let mut aging = AgingTree::new(options());
-        let (mut next, mut now) = (0, 0);
+        let mut next = 0;
+        let mut now = 0;
         for _ in 0..4 + random(24) {
             let from = random(next + 1);
             let some = from..from + random(next + 1);
             match random(12) {
                 0..5 => {
                     let sizes = [0, 1].map(|_| [10, 200, 3_000, 40_000][random(4) as usize]);
-                    let (is_ascending, period) = (random(2) == 0, 1 + random(8));
+                    let is_ascending = random(2) == 0;
+                    let period = 1 + random(8);
                     let expiries =
                         [0, 1].map(|_| [0, now + 1 + random(3) as u8][random(2) as usize]);
                     let count = (1_000_000 / sizes[0].max(sizes[1]) as u32 * period).min(3_000);
@@ -213,8 +215,9 @@ fn a_full_disk_gets_back_the_space_of_deleted_and_of_expired_data() {
 }
 
 #[test]
-fn a_manual_compaction_frees_its_range_and_leaves_the_rest() {
-    let mut aging = AgingTree::new(Options { table_bytes: 256 << 10, ..options() });
+fn a_manual_compaction_frees_its_range_in_little_space_and_leaves_the_rest() {
+    let free_bytes = |path: &Path| Some(5_200_000_u64.saturating_sub(disk_bytes(path)));
+    let mut aging = AgingTree::new(Options { table_bytes: 256 << 10, free_bytes, ..options() });
     for number in 0..20_000 {
         aging.put(number, 200, 0);
     }
@@ -223,7 +226,8 @@ fn a_manual_compaction_frees_its_range_and_leaves_the_rest() {
     let engine = &aging.tree.engine;
     engine.flush().expect("flushes");
     let before = engine.stats().file_bytes;
-    let (mut rest, mut steps) = (Some(key_range(5_000..15_000)), 0);
+    let mut rest = Some(key_range(5_000..15_000));
+    let mut steps = 0;
     while let Some(range) = rest {
         rest = engine.compact_range(Cf::Default, &range).expect("compacts");
         steps += 1;
@@ -238,11 +242,11 @@ fn document(number: u32) -> Bytes {
     let mut state = number.into();
     let mut random = |below: u64| split_mix::next(&mut state) % below;
     let status = ["open", "paid", "shipped", "returned"][random(4) as usize];
-    let (customer, created, sku, price) =
-        (random(1 << 20), 1_790_000_000 + random(1 << 24), random(5_000), random(20_000));
-    let text = format!(
-        r#"{{"id":{number},"customer":{customer},"status":"{status}","created":{created},"items":[{{"sku":"A-{sku}","quantity":1,"price":{price}}}],"currency":"EUR"}}"#
-    );
+    let [customer, age, sku, price] = [1 << 20, 1 << 24, 5_000, 20_000].map(random);
+    let created = 1_790_000_000 + age;
+    let head = format!(r#""id":{number},"customer":{customer},"status":"{status}""#);
+    let item = format!(r#"{{"sku":"A-{sku}","quantity":1,"price":{price}}}"#);
+    let text = format!(r#"{{{head},"created":{created},"items":[{item}],"currency":"EUR"}}"#);
     text.into()
 }
 
