@@ -19,16 +19,14 @@ use crate::exit;
 
 /// Flags of `kiva ctl data salvage`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Reads all data, lists the keys that damaged or missing files have cost, and \
-asks before it changes anything. A region with other replicas is rebuilt from them after the start. \
-In a region without, the listed keys are afterwards missing or have older values, and a \
+#[command(after_help = "Reads all data, lists the keys that damaged or missing files have cost, \
+and asks before it gives any up. A region with other replicas is rebuilt from them after the \
+start. In a region without, the listed keys are afterwards missing or have older values, and a \
 transaction may be visible in part: write them again, or restore them. Keys are shown as stored.
 
 Examples:
   kiva ctl data salvage --data-dir data/store-0 --dry-run
-  kiva ctl data salvage --data-dir data/store-0 --yes"
-)]
+  kiva ctl data salvage --data-dir data/store-0 --yes")]
 pub(crate) struct SalvageArgs {
     /// Data directory of the store
     #[arg(long, value_name = "DIR")]
