@@ -15,8 +15,8 @@
 //!    divergent ([`evaluate`]).
 //! 3. A divergent replica is removed, provided that all others are available. The scheduler then
 //!    adds a new one, which gets its data by a snapshot.
-//! 4. A divergent leader first transfers leadership, and tells the new leader
-//!    ([`ConsistencyMsg::Divergent`]).
+//! 4. A divergent leader tells the others ([`ConsistencyMsg::Divergent`]), and transfers
+//!    leadership. They refuse to transfer it back.
 //!
 //! A replica reports itself as divergent if it has keys in a [lost
 //! range](kiva_engine::Engine::lost_ranges), or if its log has lost an entry that it still needs.
@@ -43,7 +43,7 @@ pub enum ConsistencyMsg {
         /// Combined hash of the digest.
         sum: u64,
     },
-    /// To the leader: the sender is divergent and must be removed.
+    /// To all members: the sender is divergent and must be removed.
     Divergent,
 }
 

@@ -27,6 +27,8 @@ pub(super) struct ConsistencyCheck {
     is_damaged: bool,
     /// Election timeouts for which a removal has waited for more voters.
     waited: u32,
+    /// Tick of the last attempt to remove a replica.
+    last_attempt: Option<u64>,
 }
 
 impl PeerFsm {
@@ -36,7 +38,7 @@ impl PeerFsm {
     }
 
     /// Sets whether this replica has lost keys. If so, it gives up its lead at once.
-    pub(crate) fn set_damaged(&mut self, is_damaged: bool) {
+    pub(crate) fn set_damaged(&mut self, is_damaged: bool, out: &mut Outbox) {
         let is_damaged = is_damaged && !self.is_installing();
         let was_damaged = std::mem::replace(&mut self.consistency_check.is_damaged, is_damaged);
         if !is_damaged || was_damaged {
@@ -51,6 +53,22 @@ impl PeerFsm {
             return;
         }
         tracing::error!(region_id, "a file is damaged: replacing this replica from the others");
+        self.give_way(out);
+    }
+
+    /// Returns true if a member is known to have wrong or damaged data.
+    pub(super) fn is_divergent(&self, member: PeerId) -> bool {
+        self.consistency_check.divergent.contains(&member)
+    }
+
+    /// Reports this replica as divergent, and transfers its lead. All members are told: the next
+    /// leader must know before the scheduler asks it to give the lead back.
+    fn give_way(&mut self, out: &mut Outbox) {
+        let Some(record) = self.record.clone() else { return };
+        for to in record.region.peers.iter().filter(|member| member.id != self.peer.id) {
+            let content = Content::Compare(ConsistencyMsg::Divergent);
+            out.send_envelope(Envelope::new(self.region, self.peer, *to, self.epoch(), content));
+        }
         if self.node.is_leader() {
             let wrong = self.consistency_check.divergent.clone();
             self.transfer_to_best_follower(|member| !wrong.contains(&member));
@@ -116,10 +134,9 @@ impl PeerFsm {
     ) {
         match message {
             ConsistencyMsg::Digest { index, sum } => self.add_digest(from.id, *index, *sum, tally),
-            ConsistencyMsg::Divergent if self.is_leader() => {
+            ConsistencyMsg::Divergent => {
                 self.consistency_check.divergent.insert(from.id);
             }
-            ConsistencyMsg::Divergent => {}
         }
     }
 
@@ -177,7 +194,11 @@ impl PeerFsm {
 
     /// Removes a divergent replica, at most once per election timeout.
     pub(super) fn remove_divergent_peers(&mut self, options: &Options, out: &mut Outbox) {
-        if !self.clock.ticks.is_multiple_of(options.election_ticks.into()) {
+        let ticks = self.clock.ticks;
+        // Once in that tick, or two damaged replicas would answer each other's reports for ever.
+        if !ticks.is_multiple_of(options.election_ticks.into())
+            || self.consistency_check.last_attempt.replace(ticks) == Some(ticks)
+        {
             return;
         }
         self.check_lost_entry();
@@ -191,14 +212,10 @@ impl PeerFsm {
             .retain(|peer| members.iter().any(|member| member.id == *peer));
         let wrong = self.consistency_check.divergent.clone();
         let is_wrong = wrong.contains(&self.peer.id) || self.consistency_check.is_damaged;
-        if !self.node.is_leader() {
-            if is_wrong {
-                self.send_to_leader(ConsistencyMsg::Divergent, out);
-            }
-            return;
-        }
         if is_wrong {
-            self.transfer_to_best_follower(|member| !wrong.contains(&member));
+            return self.give_way(out);
+        }
+        if !self.node.is_leader() {
             return;
         }
         let first = members.iter().find(|member| wrong.contains(&member.id));

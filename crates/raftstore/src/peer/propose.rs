@@ -251,6 +251,9 @@ impl PeerFsm {
 
     fn transfer_leader(&mut self, to: kiva_base::Peer) -> Result<(), ProposalError> {
         let refuse = |reason: String| Err(RegionError::Other(reason).into());
+        if self.is_divergent(to.id) {
+            return refuse(format!("peer {} is damaged, and about to be replaced", to.id));
+        }
         let progress = self.node.status().progress;
         let target = progress.iter().find(|progress| progress.id == node_id(to.id));
         // A transfer holds up all writes until the target has caught up, which a snapshot would

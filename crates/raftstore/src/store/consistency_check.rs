@@ -37,9 +37,10 @@ impl StoreLoop {
         for region in before.union(&damaged) {
             // The others belong to other loops.
             if self.peers.get(region).is_some()
-                && let Some(peer) = self.peer_for_update(*region)
+                && self.peer_for_update(*region).is_some()
+                && let Some(peer) = self.peers.get_mut(region)
             {
-                peer.set_damaged(damaged.contains(region));
+                peer.set_damaged(damaged.contains(region), &mut self.out);
             }
         }
         self.damaged = damaged;

@@ -7,6 +7,7 @@ use kiva_raftlog::disk::{Disk, OpenMode};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
 use kiva_raftstore::limits::LAST_FOLLOWER_ELECTION_TIMEOUTS;
+use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 use kiva_testkit::stepped::{TestCluster, peer, put_batch};
 
@@ -164,6 +165,8 @@ fn a_damaged_leader_gives_up_its_lead_at_once_and_is_removed() {
     assert_eq!(cluster.stores[&1].opened.router.damaged_regions().len(), 1);
     cluster.tick(3);
     let leader = cluster.leader().filter(|leader| *leader != 1).expect("another one leads");
+    // As the scheduler asks at once, if it prefers that store.
+    assert!(cluster.admin(AdminCommand::TransferLeader(peer(1))).is_err());
     cluster.tick(60);
     assert_eq!(members(&cluster, leader), [2, 3]);
     assert_eq!(cluster.stores[&1].opened.router.damaged_regions(), []);
