@@ -10,10 +10,12 @@
 //!
 //! The time until a store is down is configurable ([`ScheduleConfig`]). A disconnected store
 //! usually comes back, and moving its data costs more than waiting. `rule_fit` determines the peers
-//! that a region should have, `location` the failure domains that its peers share.
+//! that a region should have, `location` the failure domains that its peers share, and `space` a
+//! store's share of the data.
 
 mod location;
 mod rule_fit;
+mod space;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -37,6 +39,8 @@ use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
 
 pub use location::{Locations, SharedLocations};
 pub use rule_fit::DesiredPeers;
+pub use space::FreeSpace;
+pub(crate) use space::{per_share, relative_capacity};
 
 /// Returns the health of a store after this time without heartbeats.
 pub fn health_after(silence: Duration, config: &ScheduleConfig) -> StoreHealth {
@@ -74,6 +78,10 @@ pub struct StoreCondition {
     pub leader_weight: u32,
     /// Data weight.
     pub data_weight: u32,
+    /// Size of its disk, in thousandths of the largest one.
+    pub relative_capacity: u32,
+    /// Change of its data since the heartbeat with `stats`, after running operators.
+    pub growth_bytes: i64,
     /// Statistics that the store reports.
     pub stats: StoreStats,
 }
@@ -101,13 +109,17 @@ impl StoreCondition {
 
     /// Returns the number of leaders divided by the leader weight, the measure for balancing.
     pub fn weighted_leaders(&self) -> usize {
-        self.leaders * DEFAULT_WEIGHT as usize / self.leader_weight.max(1) as usize
+        self.weigh_leaders(self.leaders)
     }
 
-    /// Returns the amount of data divided by the data weight.
-    pub fn weighted_data(&self) -> u64 {
-        let weighed = u128::from(self.weight_bytes) * u128::from(DEFAULT_WEIGHT);
-        u64::try_from(weighed / u128::from(self.data_weight.max(1))).unwrap_or(u64::MAX)
+    /// Returns the same for another number of leaders.
+    pub(crate) fn weigh_leaders(&self, leaders: usize) -> usize {
+        leaders * DEFAULT_WEIGHT as usize / self.leader_weight.max(1) as usize
+    }
+
+    /// Returns true if its leaders should leave, whatever that does to the balance.
+    pub fn sheds_leaders(&self) -> bool {
+        self.is_overloaded() || self.leader_weight == 0 || self.free_space() != FreeSpace::Ample
     }
 
     /// Returns true if no more peers should be added at the moment.
@@ -251,7 +263,7 @@ impl ClusterView {
 
     /// Returns true if the load of the region is high enough to matter for load balancing.
     pub fn is_hot(&self, report: &RegionHeartbeat) -> bool {
-        self.config.is_enabled(Task::Load) && report.load.keys() >= self.hot_keys_per_s
+        self.config.is_enabled(Task::Load) && report.total_load() >= self.hot_keys_per_s
     }
 
     /// Accounts for a leader transfer in later decisions.
@@ -267,16 +279,19 @@ impl ClusterView {
     /// Accounts for the data that an operator moves in later decisions.
     pub(crate) fn move_data(&mut self, report: &RegionHeartbeat, operator: &Operator) {
         let weight = report.weight_bytes();
+        let size = report.size_bytes;
         for step in operator.remaining_steps() {
             match step {
                 OperatorStep::AddLearner(new) if report.region.peer_on(new.store).is_none() => {
                     if let Some(to) = self.stores.get_mut(&new.store) {
                         to.weight_bytes += weight;
+                        to.growth_bytes = to.growth_bytes.saturating_add_unsigned(size);
                     }
                 }
                 OperatorStep::Remove(old) if report.region.peer_on(old.store).is_some() => {
                     if let Some(from) = self.stores.get_mut(&old.store) {
                         from.weight_bytes = from.weight_bytes.saturating_sub(weight);
+                        from.growth_bytes = from.growth_bytes.saturating_sub_unsigned(size);
                     }
                 }
                 _ => {}
@@ -306,24 +321,25 @@ impl ClusterView {
         }
     }
 
-    /// Returns the stores that could replace `old`, which is healthy: they can accept a peer, are
-    /// below their arriving limit, and are an equal place.
+    /// Returns the stores that could replace `old`, which is healthy, now or after the peers that
+    /// are arriving: they can accept a peer, have room for this many bytes, and are an equal place.
     pub fn replacement_stores<'a>(
         &'a self,
         region: &'a Region,
         old: &'a Peer,
+        bytes: u64,
     ) -> impl Iterator<Item = (StoreId, &'a StoreCondition)> {
         let is_equal_place = self.equal_places(region, old);
         let stores = self.stores.iter().map(|(id, store)| (*id, store));
         stores.filter(move |(id, store)| {
-            store.can_accept_peer() && !store.is_at_arriving_limit() && is_equal_place(*id)
+            store.can_accept_peer() && store.has_room_for(bytes) && is_equal_place(*id)
         })
     }
 
     /// Selects the store for the next peer of this region, which replaces `removed` if given. The
     /// store must have no peer of the region and satisfy the rules for this role. Preferred is the
-    /// best isolation of the voters, then the greatest distance to the other peers, then the fewest
-    /// peers, then the least data.
+    /// best isolation of the voters, then the greatest distance to the other peers, then room on the
+    /// disk, then the fewest peers for its share, then the least data.
     pub fn select_store(
         &self,
         report: &RegionHeartbeat,
@@ -343,7 +359,9 @@ impl ClusterView {
                 let change = VoterChange { added: Some(id), removed: removed.map(|it| it.store) };
                 let isolation = check.as_ref().map(|check| check.isolation_after(change));
                 let shared = locations.shared_by(id, neighbours(region, removed, role));
-                (Reverse(isolation), shared, store.peers, store.size_bytes, id)
+                let is_tight = !store.has_room_for(report.size_bytes);
+                let peers = store.weighted_with_next(store.peers);
+                (Reverse(isolation), shared, is_tight, peers, store.size_bytes, id)
             })
             .map(|(&id, _)| id)
     }
@@ -379,6 +397,8 @@ impl ClusterView {
             arriving_max: crate::limits::ARRIVING_MAX,
             leader_weight: DEFAULT_WEIGHT,
             data_weight: DEFAULT_WEIGHT,
+            relative_capacity: space::FULL_CAPACITY,
+            growth_bytes: 0,
             stats: StoreStats::default(),
         };
         Self {

@@ -21,27 +21,31 @@ mod balance_interval;
 mod explain;
 mod merge_candidates;
 mod progress;
+mod scatter_queue;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kiva_base::{Moment, PeerId, RegionId, StoreId};
 use kiva_metrics::LabelledCounters;
 
 use crate::balance::{self, RecentLoadMoves};
 use crate::check;
-use crate::cluster::{ClusterView, PeerHealth};
+use crate::cluster::{ClusterView, PeerHealth, StoreCondition, StoreHealth};
 use crate::config::Task;
 use crate::limits::{
-    FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, PATROL_REGIONS_MAX, REPORTED_PERCENT,
-    REPORTED_WAIT, TASK_OPERATORS_MIN, TASK_OPERATORS_PER_STORE,
+    FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, PATROL_REGIONS_MAX, REPAIR_PRECEDENCE,
+    REPORTED_PERCENT, REPORTED_WAIT, TASK_OPERATORS_MIN, TASK_OPERATORS_PER_STORE,
+    URGENT_REGIONS_PER_STORE,
 };
 use crate::operator::{
     Instruction, InvalidOperator, ManualOperator, Operator, OperatorOrigin, OperatorPlan,
     OperatorStatus, OperatorStep, ScatterGroups,
 };
-use crate::regions::{RegionHeartbeat, RegionMap};
+use crate::regions::{PeerKind, RegionHeartbeat, RegionMap};
+use crate::store::StoreState;
 use balance_interval::BalanceInterval;
 use merge_candidates::MergeCandidates;
+use scatter_queue::QueuedScatter;
 
 pub use progress::PlacementProgress;
 
@@ -115,6 +119,9 @@ pub struct Coordinator {
     unsaved: Vec<(Moment, OperatorView)>,
     merge_candidates: MergeCandidates,
     scatter_groups: ScatterGroups,
+    scatter_queue: BTreeMap<RegionId, QueuedScatter>,
+    /// Time until which balancers leave the limits to repairs.
+    repairs_first_until: Moment,
     /// Recent moves by load balancing.
     load_moves: RecentLoadMoves,
     /// Region at which the patrol continues.
@@ -138,27 +145,18 @@ struct RunningOperator {
 impl Coordinator {
     /// Handles an event and returns instructions for leaders.
     pub fn handle(&mut self, event: Event, mut context: SchedulingContext<'_>) -> Vec<Instruction> {
-        // Heartbeats show a move only when it is done. Without the running ones, every decision
-        // would choose the same emptiest store.
-        for (store, count) in &self.arriving {
-            if let Some(condition) = context.cluster.stores.get_mut(store) {
-                condition.arriving = *count;
-                condition.peers += count;
-            }
-        }
-        for (from, to) in self.leader_transfers.values() {
-            context.cluster.move_leader(*from, *to);
-        }
         let mut out = Vec::new();
         match event {
             Event::RegionHeartbeat(region) => {
                 self.advance(region, &context);
-                // After `advance`, so that a region whose operator has just ended gets its next one
-                // with this reply.
+                // After `advance`: an operator that has just ended must not count twice, and its
+                // region gets the next one with this reply.
+                self.count_running(&mut context);
                 self.check_region(region, &mut context);
                 self.instruct(region, &context, &mut out);
             }
             Event::Patrol => {
+                self.count_running(&mut context);
                 for running in self.running.values() {
                     if let Some(report) = context.regions.by_id(running.operator.region) {
                         context.cluster.move_data(report, &running.operator);
@@ -168,6 +166,20 @@ impl Coordinator {
             }
         }
         out
+    }
+
+    /// Adds the peers and leaders of the running operators to the stores. Heartbeats show a move only
+    /// when it is done, so every decision would choose the same emptiest store.
+    fn count_running(&self, context: &mut SchedulingContext<'_>) {
+        for (store, count) in &self.arriving {
+            if let Some(condition) = context.cluster.stores.get_mut(store) {
+                condition.arriving = *count;
+                condition.peers += count;
+            }
+        }
+        for (from, to) in self.leader_transfers.values() {
+            context.cluster.move_leader(*from, *to);
+        }
     }
 
     /// Starts an operator that an administrator requested, in place of one that a task started.
@@ -183,7 +195,7 @@ impl Coordinator {
         let report = context.regions.by_id(region).filter(|report| report.is_reported());
         let report = report.ok_or(unknown)?;
         self.advance(region, &context);
-        let running = self.running.get(&region).map(|running| running.operator.origin);
+        let running = self.running_operator(region).map(|view| view.operator.origin);
         if running == Some(OperatorOrigin::Administrator) {
             return Err(InvalidOperator::AlreadyRunning(request.region));
         }
@@ -191,39 +203,6 @@ impl Coordinator {
         let cannot_lead =
             InvalidOperator::CannotLead { region: request.region, store: request.store };
         self.start_manual(plan, report, &mut context).ok_or(cannot_lead)
-    }
-
-    /// Scatters these regions over the stores, each with its own operator, in place of one that a
-    /// task started. A region that is already being scattered is returned without an instruction,
-    /// so that a client can repeat the request. Regions without a leader or with another manual
-    /// operator are skipped. Earlier requests of the same group count for the distribution.
-    pub fn scatter(
-        &mut self,
-        regions: &[RegionId],
-        group: &str,
-        mut context: SchedulingContext<'_>,
-    ) -> Vec<(OperatorView, Option<Instruction>)> {
-        let mut planner = self.scatter_groups.take(group, context.now);
-        let mut started = Vec::with_capacity(regions.len());
-        for region in regions {
-            let report = context.regions.by_id(*region).filter(|report| report.is_reported());
-            self.advance(*region, &context);
-            let running = self.running.get(region).map(|running| &running.operator);
-            match running.map(|operator| (operator.origin, operator.description)) {
-                Some((OperatorOrigin::Administrator, OperatorPlan::SCATTER)) => {
-                    started.extend(self.operator_of(*region).map(|view| (view, None)));
-                }
-                Some((OperatorOrigin::Administrator, _)) => {}
-                _ => {
-                    let plan =
-                        report.and_then(|it| Some((it, planner.plan(it, &context.cluster)?)));
-                    let Some((report, plan)) = plan else { continue };
-                    started.extend(self.start_manual(plan, report, &mut context));
-                }
-            }
-        }
-        self.scatter_groups.put(group, planner, context.now);
-        started
     }
 
     /// Starts a manual operator. `None` if its steps are not possible.
@@ -247,20 +226,22 @@ impl Coordinator {
 
     /// Returns the running operator of a region, or else the last finished one.
     pub fn operator_of(&self, region: RegionId) -> Option<OperatorView> {
-        let running = self.running.get(&region).map(|running| OperatorView {
-            operator: running.operator.clone(),
-            status: OperatorStatus::Running,
-        });
-        let ended = self.finished.iter().rev().map(|(_, view)| view);
-        running.or_else(|| ended.into_iter().find(|view| view.operator.region == region).cloned())
+        let mut ended = self.finished.iter().rev().map(|(_, view)| view);
+        self.running_operator(region)
+            .or_else(|| ended.find(|view| view.operator.region == region).cloned())
+    }
+
+    fn running_operator(&self, region: RegionId) -> Option<OperatorView> {
+        let status = OperatorStatus::Running;
+        let running = self.running.get(&region).map(|running| running.operator.clone());
+        let running = running.map(|operator| OperatorView { operator, status });
+        running.or_else(|| self.scatter_queue.get(&region).map(|queued| queued.view(status)))
     }
 
     /// Returns the running operators by region, then the recently finished ones, the last first.
     pub fn operators(&self) -> impl Iterator<Item = OperatorView> {
-        let running = self.running.values().map(|running| OperatorView {
-            operator: running.operator.clone(),
-            status: OperatorStatus::Running,
-        });
+        let regions = BTreeSet::from_iter(self.running.keys().chain(self.scatter_queue.keys()));
+        let running = regions.into_iter().filter_map(|region| self.running_operator(*region));
         running.chain(self.finished.iter().rev().map(|(_, view)| view.clone()))
     }
 
@@ -277,15 +258,18 @@ impl Coordinator {
 
     /// Returns true if an operator is running for the region.
     pub fn has_operator(&self, region: RegionId) -> bool {
-        self.running.contains_key(&region)
+        self.running.contains_key(&region) || self.scatter_queue.contains_key(&region)
     }
 
     /// Cancels the operator of a region. The step that the leader is executing still completes, and
     /// the checkers repair the result if necessary. `None` if there is no operator.
     pub fn cancel(&mut self, region: RegionId, now: Moment) -> Option<OperatorView> {
-        self.running
-            .contains_key(&region)
-            .then(|| self.finish(region, OperatorStatus::Cancelled, now))?;
+        if self.running.contains_key(&region) {
+            self.finish(region, OperatorStatus::Cancelled, now);
+        } else {
+            let queued = self.scatter_queue.remove(&region)?;
+            self.record_end(queued.view(OperatorStatus::Cancelled), now);
+        }
         self.operator_of(region)
     }
 
@@ -323,6 +307,9 @@ impl Coordinator {
                 self.instruct(region, context, out);
             }
         }
+        if context.now >= self.repairs_first_until {
+            self.continue_scatters(context, out);
+        }
         if !self.has_started {
             return;
         }
@@ -339,12 +326,12 @@ impl Coordinator {
         if is_last {
             self.merge_candidates.remove_missing(context.regions);
         }
-        for region in page {
+        for region in urgent_regions(context, first).into_iter().chain(page) {
             if self.check_region(region, context) {
                 self.instruct(region, context, out);
             }
         }
-        if self.balance_interval.is_due(context.now) {
+        if self.balance_interval.is_due(context.now) && context.now >= self.repairs_first_until {
             let has_found = self.balance(context, out);
             self.balance_interval.restart(has_found, context.now);
         }
@@ -431,8 +418,12 @@ impl Coordinator {
         let has_arrived = arriving != running.operator.receiving_store();
         // A peer must not become a voter if its store has failed or lost its log in the meantime.
         let added = running.operator.current_step().and_then(OperatorStep::added_voter);
+        // A silent store is down only after half an hour, for which a repair or a drain cannot wait.
+        let is_patient = running.operator.origin == OperatorOrigin::Administrator
+            && running.operator.description != OperatorPlan::SCATTER;
         let must_not_vote = report.zip(added).is_some_and(|(report, added)| {
             context.cluster.peer_health(report, added) != PeerHealth::Healthy
+                || !is_patient && !context.cluster.is_connected(added.store)
         });
         // Stores, labels and rules may have changed since the operator was created.
         let would_weaken = report
@@ -451,6 +442,9 @@ impl Coordinator {
 
     /// Starts an operator if a checker finds that the region needs one.
     fn check_region(&mut self, region: RegionId, context: &mut SchedulingContext<'_>) -> bool {
+        if !self.running.contains_key(&region) && self.continue_scatter(region, context) {
+            return true;
+        }
         if !self.has_started || self.has_operator(region) {
             return false;
         }
@@ -462,8 +456,13 @@ impl Coordinator {
         let Some((task, plan)) = self.find_plan(report, is_merge_due, context) else {
             return false;
         };
-        self.wait_reason(&plan, context).is_none()
-            && self.start_operator(region, task, plan, context)
+        if self.wait_reason(&plan, context).is_some() {
+            if task == Task::Replicas {
+                self.repairs_first_until = context.now + REPAIR_PRECEDENCE;
+            }
+            return false;
+        }
+        self.start_operator(region, task, plan, context)
     }
 
     /// Returns the plan of the most important task that has one for this region.
@@ -481,7 +480,7 @@ impl Coordinator {
             Task::Leaders => {
                 // Balancing the number of leaders would undo a move for load.
                 !self.load_moves.contains(report.region.id)
-                    || check::must_evict_leader(report, cluster)
+                    || check::is_leader_unwanted(report, cluster)
             }
             _ => true,
         };
@@ -606,10 +605,17 @@ impl Coordinator {
         let is_transfer = self.leader_transfers.remove(&region).is_some();
         self.task_operators -=
             usize::from(operator.origin != OperatorOrigin::Administrator && !is_transfer);
+        if status != OperatorStatus::Success {
+            self.scatter_queue.remove(&region);
+        }
+        self.record_end(OperatorView { operator, status }, now);
+    }
+
+    fn record_end(&mut self, view: OperatorView, now: Moment) {
         if self.finished.len() >= FINISHED_MAX {
             self.finished.pop_front();
         }
-        let ended = (now, OperatorView { operator, status });
+        let ended = (now, view);
         self.unsaved.push(ended.clone());
         self.finished.push_back(ended);
     }
@@ -635,6 +641,26 @@ fn create_operator(
 ) -> Option<Operator> {
     let fresh = plan.receiving_store().and_then(|_| (context.new_peer_id)());
     plan.into_operator(report, &context.cluster, fresh, origin, context.now)
+}
+
+/// Returns regions of the stores that have to shed peers or leaders, from `first` on. In a large
+/// cluster the patrol would take minutes to reach them.
+fn urgent_regions(context: &SchedulingContext<'_>, first: RegionId) -> Vec<RegionId> {
+    let stores =
+        context.cluster.stores.iter().filter(|_| context.regions.len() > PATROL_REGIONS_MAX);
+    let of_store = |(&id, store): (&StoreId, &StoreCondition)| {
+        let kinds: &[PeerKind] =
+            if store.state != StoreState::Up || store.health == StoreHealth::Down {
+                &[PeerKind::Leader, PeerKind::Follower]
+            } else if store.sheds_leaders() {
+                &[PeerKind::Leader]
+            } else {
+                &[]
+            };
+        let regions = kinds.iter().flat_map(move |kind| context.regions.on_store(id, *kind, first));
+        regions.take(URGENT_REGIONS_PER_STORE).map(|report| report.region.id)
+    };
+    stores.flat_map(of_store).take(PATROL_REGIONS_MAX).collect()
 }
 
 /// Returns true if checkers can start: most regions of every store have sent a heartbeat, or

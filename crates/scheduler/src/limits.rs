@@ -229,6 +229,16 @@ pub const MERGES_MAX: usize = 64;
 /// Maximum number of regions per patrol. The next patrol continues from there.
 pub const PATROL_REGIONS_MAX: usize = 4_096;
 
+/// Regions of one store that a patrol checks out of turn, because that store has to shed them.
+pub const URGENT_REGIONS_PER_STORE: usize = 256;
+
+/// Time for which balancing pauses after a repair had to wait for other operators: some patrols.
+pub const REPAIR_PRECEDENCE: Duration = Duration::from_secs(2);
+
+/// Written bytes that count as much as a key for load balancing. From about this size on, the disk
+/// limits a store before its processors do.
+pub const WRITTEN_BYTES_PER_KEY: u64 = 4_096;
+
 /// Timeout of a leader transfer, which takes an election at most.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -40,7 +40,7 @@ use crate::regions::{RegionHeartbeat, RegionMap};
 
 pub(crate) use plan::keeps_majority;
 pub use plan::{InvalidOperator, ManualOperator, ManualOperatorKind, OperatorPlan};
-pub(crate) use scatter::ScatterGroups;
+pub(crate) use scatter::{ScatterGroups, ScatterTarget};
 pub use step::{Action, ChangePeer, Instruction, OperatorStep};
 
 /// Initiator of an operator. A later one in this list can replace an operator of an earlier one,

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use kiva_base::{Epoch, KeyRange, Peer, PeerId, RaftTerm, Region, RegionId, RegionLoad, StoreId};
 
-use crate::limits::{BUSY_KEYS_PER_S, REGION_WEIGHT_MIN};
+use crate::limits::{BUSY_KEYS_PER_S, REGION_WEIGHT_MIN, WRITTEN_BYTES_PER_KEY};
 
 use store_regions::RegionsByStore;
 pub use store_regions::{PeerKind, StoreRegionStats};
@@ -89,6 +89,16 @@ impl RegionHeartbeat {
     /// Returns the weight for data balancing: a region without data has a cost, too.
     pub fn weight_bytes(&self) -> u64 {
         self.size_bytes.max(REGION_WEIGHT_MIN)
+    }
+
+    /// Returns the load of its writes in keys per second. Large values count as several keys.
+    pub fn write_load(&self) -> u64 {
+        self.load.keys_written.max(self.load.bytes_written / WRITTEN_BYTES_PER_KEY)
+    }
+
+    /// Returns the load of its reads and writes in that unit.
+    pub fn total_load(&self) -> u64 {
+        self.load.keys_read.saturating_add(self.write_load())
     }
 
     /// Iterates over the peers except the leader.
@@ -172,8 +182,8 @@ impl RegionMap {
                     || known.down != report.down;
                 self.stores.adjust(known, &report);
                 if known.load != report.load {
-                    self.total_load += u128::from(report.load.keys());
-                    self.total_load -= u128::from(known.load.keys());
+                    self.total_load += u128::from(report.total_load());
+                    self.total_load -= u128::from(known.total_load());
                     update_busy(&mut self.busy, &report);
                 }
                 // Updated in place unless a reader holds a reference.
@@ -337,7 +347,7 @@ impl RegionMap {
 
     fn insert(&mut self, report: RegionHeartbeat) {
         self.stores.add(&report);
-        self.total_load += u128::from(report.load.keys());
+        self.total_load += u128::from(report.total_load());
         update_busy(&mut self.busy, &report);
         self.tree.insert(report);
     }
@@ -345,14 +355,14 @@ impl RegionMap {
     fn remove(&mut self, id: RegionId) {
         if let Some(report) = self.tree.remove(id) {
             self.stores.remove(&report);
-            self.total_load -= u128::from(report.load.keys());
+            self.total_load -= u128::from(report.total_load());
             self.busy.remove(&id);
         }
     }
 }
 
 fn update_busy(busy: &mut BTreeSet<RegionId>, report: &RegionHeartbeat) {
-    if report.load.keys() >= BUSY_KEYS_PER_S {
+    if report.total_load() >= BUSY_KEYS_PER_S {
         busy.insert(report.region.id)
     } else {
         busy.remove(&report.region.id)

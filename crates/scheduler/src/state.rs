@@ -19,7 +19,7 @@ use kiva_base::{ClusterId, KeyRange, Moment, StoreId, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 use prost::Message;
 
-use crate::cluster::{ClusterView, Locations, StoreCondition};
+use crate::cluster::{ClusterView, Locations, StoreCondition, relative_capacity};
 use crate::config::{ConfigOverrides, ScheduleConfig};
 use crate::error::SchedulerOpenError;
 use crate::flaw::SchedulerFlaws;
@@ -218,6 +218,7 @@ impl State {
         }
         if let Some(view) = self.stores.get_mut(&store) {
             view.stats = stats;
+            view.size_at_heartbeat = self.regions.store_regions(store).size_bytes;
             view.last_heartbeat_ms = wall_ms;
         }
         self.on_store_contact(store, now);
@@ -329,6 +330,7 @@ impl State {
     /// start, the time without a heartbeat counts from `started`.
     pub fn cluster(&self, started: Moment, now: Moment, flaws: SchedulerFlaws) -> ClusterView {
         let config = self.config_at(now);
+        let largest = self.stores.values().map(|view| view.stats.capacity).max().unwrap_or(0);
         let condition = |view: &StoreView| {
             let tally = self.regions.store_regions(view.store.id);
             StoreCondition {
@@ -350,6 +352,8 @@ impl State {
                     view.settings.leader_weight
                 },
                 data_weight: view.settings.data_weight,
+                relative_capacity: relative_capacity(view.stats.capacity, largest),
+                growth_bytes: tally.size_bytes.wrapping_sub(view.size_at_heartbeat).cast_signed(),
                 stats: view.stats,
             }
         };

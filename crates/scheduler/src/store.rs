@@ -112,6 +112,8 @@ pub struct StoreView {
     pub stream_ended: Option<Moment>,
     /// Statistics from the last heartbeat.
     pub stats: StoreStats,
+    /// Size of its regions at that time.
+    pub size_at_heartbeat: u64,
     /// Last reported resolved timestamp, the minimum over its regions: zero if there was none since
     /// the scheduler started, [`Timestamp::MAX`] if no region limits it.
     pub resolved_ts: Timestamp,
@@ -127,6 +129,7 @@ impl StoreView {
             last_contact: None,
             stream_ended: None,
             stats: StoreStats::default(),
+            size_at_heartbeat: 0,
             resolved_ts: Timestamp::ZERO,
         }
     }

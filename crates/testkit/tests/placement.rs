@@ -10,7 +10,7 @@ use kiva_testkit::placement::{
 use kiva_testkit::sim::cluster::SimConfig;
 use kiva_testkit::sim::runner::run_workload;
 use kiva_testkit::sim::{
-    DiskFault, EventTrace, Fault, FaultProfile, Probability, SimCluster, SimContext,
+    DiskFault, EventTrace, Fault, FaultProfile, Probability, SimCluster, SimContext, SimRng,
     SystemUnderTest,
 };
 use kiva_testkit::workload::append::{Append, Options};
@@ -72,6 +72,87 @@ fn a_slow_store_loses_the_leaders_that_load_balancing_has_just_given_it() {
     let case = Case { event, ..Case::from_name("hot").unwrap() };
     let result = run(&case, SchedulerFlaws::NONE).unwrap();
     assert_eq!(result.samples.iter().map(|(_, stores)| stores[1].leaders).min(), Some(0));
+}
+
+#[test]
+fn a_small_disk_gets_a_small_share_and_refuses_no_write() {
+    let result = run_to_rest(Case::from_name("small").unwrap());
+    assert_eq!(result.refusing_regions, 0);
+    let (_, stores) = result.samples.last().unwrap();
+    assert!((1..stores[0].bytes / 5).contains(&stores[4].bytes), "{stores:?}");
+}
+
+#[test]
+fn small_stores_are_balanced_beside_large_ones_that_have_every_region() {
+    let topology = Topology { disks: &[9_000, 9_000, 400, 400, 400], ..Topology::FLAT };
+    let case = Case { stores: 3, topology, event: CaseEvent::StoresJoin(2), ..zones() };
+    let result = run_to_rest(case);
+    let (_, stores) = result.samples.last().unwrap();
+    let peers = Vec::from_iter(stores.iter().map(|it| it.bytes / (case.region_mib << 20)));
+    assert!(
+        peers[..2] == [24, 24] && peers[2..].iter().all(|it| (7..=9).contains(it)),
+        "{peers:?}"
+    );
+}
+
+#[test]
+fn a_store_whose_disk_fills_sheds_its_leaders_and_then_its_peers() {
+    let topology = Topology { disks: &[200], ..Topology::FLAT };
+    let join = Case { regions: 60, region_mib: 480, ..Case::from_name("join").unwrap() };
+    let result = run_to_rest(Case { stores: 6, topology, event: CaseEvent::DiskFills(70), ..join });
+    assert_eq!(result.refusing_regions, 0);
+    // The first sample is of the end of the event.
+    let first = || result.samples[1..].iter().map(|(_, stores)| stores[0]);
+    let without_leaders = first().find(|it| it.leaders == 0).unwrap();
+    assert_eq!(without_leaders.bytes, first().next().unwrap().bytes, "the leaders go first");
+    assert!(first().next_back().unwrap().bytes < without_leaders.bytes / 2);
+    assert!(result.moved_bytes <= result.minimum_bytes * 13 / 10, "{}", result.moves);
+}
+
+#[test]
+fn a_scatter_spreads_all_peers_and_leaders() {
+    for topology in [Topology::FLAT, Topology::ZONES] {
+        let result = run_to_rest(Case { topology, ..Case::from_name("spread").unwrap() });
+        check_result(&result, Duration::from_secs(300));
+        let imbalance = result.imbalance;
+        assert!(imbalance.data <= 10 && imbalance.leaders <= 15, "{imbalance:?}");
+    }
+}
+
+#[test]
+fn a_drain_does_not_wait_for_moves_to_a_store_that_has_failed() {
+    let case = Case { event: CaseEvent::TargetFailure, ..Case::from_name("join").unwrap() };
+    let result = run_to_rest(case);
+    let drained = result.samples.iter().find(|(_, stores)| stores[0].leaders == 0);
+    assert!(drained.is_some_and(|(at, _)| at.as_secs() <= 60), "{drained:?}");
+}
+
+#[test]
+fn few_large_writes_are_spread_like_many_small_ones() {
+    assert!(run_to_rest(Case { event: CaseEvent::LargeWrites(40), ..zones() }).moves > 0);
+}
+
+#[test]
+fn any_cluster_comes_to_rest_with_few_needless_moves() {
+    use CaseEvent::{Nothing, StoreFailure, StoreRemoval, StoresJoin};
+    let seeds = std::env::var("KIVA_SIM_SEEDS").map_or(6, |it| it.parse().unwrap());
+    for seed in 0..seeds {
+        let mut rng = SimRng::from_seed(seed);
+        let disks: [&[u64]; 3] = [&[500], &[400, 800], &[2_000, 500, 1_000, 200, 1_000]];
+        let topology = Topology {
+            disks: rng.choose(&disks).unwrap(),
+            is_unequal: rng.index(2) == 0,
+            ..*rng.choose(&[Topology::FLAT, Topology::ZONES]).unwrap()
+        };
+        let events = [Nothing, StoresJoin(1), StoresJoin(4), StoreFailure(1), StoreRemoval(1)];
+        let event = *rng.choose(&events).unwrap();
+        let stores = rng.number(9..16);
+        let case = Case { stores, regions: 100, topology, event, seed: Some(seed), ..zones() };
+        let result = run_to_rest(case);
+        let needed = result.minimum_bytes / (case.region_mib << 20);
+        assert!(result.moves <= needed * 13 / 10, "{} moves for {needed}: {case:?}", result.moves);
+        assert_eq!(result.refusing_regions, 0, "{case:?}");
+    }
 }
 
 /// One failure is tolerated, and three domains have the data.

@@ -1,4 +1,4 @@
-//! Data balancing: gives stores equal shares of the data.
+//! Data balancing: fills stores in proportion to their disks and weights.
 //!
 //! Stores with the most data come first. One of their peers moves to the store with the least data,
 //! provided that the source still has more data afterwards:
@@ -8,15 +8,19 @@
 //!   to    ├───────────────┤  ├ region ┤       so the peer does not move back
 //! ```
 //!
-//! The data of a store with half the weight counts twice. Hot regions stay, because load balancing
-//! places them and would move them back.
+//! The data of a store with half the share counts twice. Only stores above the mean give, and only
+//! those below it take, so no peer moves twice. Hot regions stay, because load balancing places
+//! them and would move them back.
+//!
+//! A store whose disk is nearly full comes before all others, and gives any peer to any store with
+//! room.
 //!
 //! Cheap moves come first: peers that are far behind and need a snapshot anyway, then followers,
 //! and leaders last.
 
 use kiva_base::{RegionId, StoreId};
 
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, FreeSpace, StoreCondition, per_share};
 use crate::flaw::SchedulerFlaw;
 use crate::limits::BALANCE_ATTEMPTS;
 use crate::operator::OperatorPlan;
@@ -32,16 +36,22 @@ pub fn next_data_move(
     is_free: impl Fn(RegionId) -> bool,
 ) -> Option<(RegionId, OperatorPlan)> {
     let sound = cluster.stores.iter().filter(|(_, store)| store.is_healthy());
-    let mut sources: Vec<_> = sound.map(|(&id, store)| (store.weighted_data(), id)).collect();
+    let takers =
+        sound.clone().filter(|(_, store)| store.can_accept_peer() && store.has_room_for(0));
+    let least = takers.map(|(_, store)| store.weighted_data()).min()?;
+    let bounds = ClusterBounds { least, saturated_peers: regions.len() - regions.len() / 10 };
+    let mut sources =
+        Vec::from_iter(sound.map(|(&id, it)| (must_shed(it), it.weighted_data(), id)));
     sources.sort_unstable_by(|one, other| other.cmp(one));
-    for (_, source) in sources {
+    for (.., source) in sources {
         let first = *next;
         let kinds = [PeerKind::Pending, PeerKind::Follower, PeerKind::Leader];
         let there = kinds.into_iter().flat_map(|kind| regions.on_store(source, kind, first));
         let plans = there.take(BALANCE_ATTEMPTS).filter_map(|report| {
             let id = report.region.id;
             *next = RegionId::new(id.get().wrapping_add(1)).unwrap_or(id);
-            let (plan, data) = is_free(id).then(|| plan_move(report, source, cluster))??;
+            let (plan, data) =
+                is_free(id).then(|| plan_move(report, source, bounds, cluster))??;
             Some((data, id, plan))
         });
         // The store with the least data among all candidates: otherwise data would move from one
@@ -53,31 +63,65 @@ pub fn next_data_move(
     None
 }
 
+/// Facts about all stores.
+#[derive(Clone, Copy)]
+struct ClusterBounds {
+    /// Least weighted data of a store that can take more.
+    least: u64,
+    /// Peers from which a store has nearly every region, and so cannot get its share.
+    saturated_peers: usize,
+}
+
+fn must_shed(store: &StoreCondition) -> bool {
+    store.free_space() == FreeSpace::Critical
+}
+
 /// Plans to move the region's peer away from `source`. Returns the plan and the data of the target
 /// store; `None` if the region should stay.
 fn plan_move(
     report: &RegionHeartbeat,
     source: StoreId,
+    bounds: ClusterBounds,
     cluster: &ClusterView,
 ) -> Option<(OperatorPlan, u64)> {
     let region = &report.region;
-    let old = region.peer_on(source)?;
-    let is_healthy =
-        cluster.has_desired_peers(region) && cluster.is_region_healthy_except(report, Some(&old));
-    if !is_healthy || cluster.is_hot(report) {
+    let from = cluster.stores.get(&source)?;
+    let has_tolerance = !cluster.flaws.has(SchedulerFlaw::NoBalanceTolerance);
+    let bytes = if has_tolerance { report.weight_bytes() } else { 0 };
+    let left = per_share(from.weight_bytes.saturating_sub(bytes), from.share());
+    // In a balanced cluster this saves a look at every store for every region.
+    if !must_shed(from) && (left <= bounds.least || cluster.is_hot(report)) {
         return None;
     }
-    let free = cluster.replacement_stores(region, &old);
-    let (store, target) = free.min_by_key(|(id, store)| (store.weighted_data(), *id))?;
-    let difference =
-        cluster.stores.get(&source)?.weighted_data().saturating_sub(target.weighted_data());
-    let enough = if cluster.flaws.has(SchedulerFlaw::NoBalanceTolerance) {
-        0
-    } else {
-        2 * report.weight_bytes()
+    let old = region.peer_on(source)?;
+    if !cluster.has_desired_peers(region) || !cluster.is_region_healthy_except(report, Some(&old)) {
+        return None;
+    }
+    let targets = Vec::from_iter(cluster.replacement_stores(region, &old, report.size_bytes));
+    // Without failure domains, the stores of the other peers take from the source too.
+    let is_flat = cluster.locations_for(region).has_no_levels();
+    let others = region.peers.iter().filter(|peer| is_flat && peer.id != old.id);
+    let others = others.filter_map(|peer| cluster.stores.get(&peer.store)).filter(|store| {
+        store.peers < bounds.saturated_peers && store.has_room_for(report.size_bytes)
+    });
+    let mean = mean_data(targets.iter().map(|(_, store)| *store).chain(others).chain([from]));
+    let helps = |to: &StoreCondition| {
+        left > to.weighted_data_with(bytes)
+            && from.weighted_data() > mean
+            && to.weighted_data() < mean
     };
-    (difference > enough)
-        .then(|| (OperatorPlan::ReplacePeer { old, store }, target.weighted_data()))
+    let free = targets.iter().filter(|(_, to)| !to.is_at_arriving_limit());
+    let useful = free.filter(|(_, to)| must_shed(from) || helps(to));
+    let (store, to) = useful.min_by_key(|(id, to)| (to.weighted_data_with(bytes), *id))?;
+    Some((OperatorPlan::ReplacePeer { old, store: *store }, to.weighted_data()))
+}
+
+/// Returns the weighted data that each of these stores has once they are balanced.
+fn mean_data<'a>(stores: impl Iterator<Item = &'a StoreCondition>) -> u64 {
+    let (bytes, shares) = stores.fold((0_u64, 0), |(bytes, shares), store| {
+        (bytes.saturating_add(store.weight_bytes), shares + store.share())
+    });
+    per_share(bytes, shares)
 }
 
 #[cfg(test)]

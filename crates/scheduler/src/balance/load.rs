@@ -29,7 +29,7 @@ use crate::regions::{RegionHeartbeat, RegionMap};
 pub enum LoadKind {
     /// Keys read, on its leader.
     Read,
-    /// Keys written, on all its stores.
+    /// Keys written, or their size if that weighs more, on all its stores.
     Written,
 }
 
@@ -37,7 +37,7 @@ impl LoadKind {
     fn of(self, report: &RegionHeartbeat) -> u64 {
         match self {
             Self::Read => report.load.keys_read,
-            Self::Written => report.load.keys_written,
+            Self::Written => report.write_load(),
         }
     }
 }
@@ -180,7 +180,7 @@ fn plan_move(
     };
     let found = |to, plan| Some(LoadMove { region: region.id, plan, kind, from, to });
     let can_lead = |store: &StoreId| {
-        cluster.stores.get(store).is_some_and(|store| store.can_lead())
+        cluster.stores.get(store).is_some_and(|store| store.can_lead() && !store.sheds_leaders())
             && cluster.rules_allow_leader(region, *store)
     };
     if kind == LoadKind::Read {
@@ -190,7 +190,8 @@ fn plan_move(
             return found(to, OperatorPlan::TransferLeader(region.peer_on(to)?));
         }
     }
-    let mut free = cluster.replacement_stores(region, &old).map(|(id, _)| id);
+    let free = cluster.replacement_stores(region, &old, report.size_bytes);
+    let mut free = free.filter(|(_, store)| !store.is_at_arriving_limit()).map(|(id, _)| id);
     let to = match kind {
         LoadKind::Read => least(&mut free.filter(can_lead))?,
         LoadKind::Written => least(&mut free)?,

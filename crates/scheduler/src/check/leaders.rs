@@ -1,7 +1,8 @@
 //! Leader balancing: spreads leaders evenly over the stores that can serve them well.
 //!
 //! The leader handles all requests of a region. A store with a slow disk or an overloaded engine
-//! therefore transfers its leaders for as long as that lasts. A store that leads clearly more
+//! therefore transfers its leaders for as long as that lasts, and so does one that is about to refuse
+//! writes for lack of space. A store that leads clearly more
 //! regions than another one transfers some of them, for example after a restart, a failure, or when
 //! a store joins.
 //!
@@ -28,11 +29,15 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     });
     let candidates = others.filter_map(|peer| {
         let store = cluster.stores.get(&peer.store).filter(|store| store.can_lead())?;
-        Some((!store.leads_all(), store.weighted_leaders(), peer))
+        Some((store.free_space(), !store.leads_all(), store.weighted_leaders(), peer))
     });
-    let (is_shared, fewest, to) =
-        candidates.min_by_key(|(shared, few, it)| (*shared, *few, it.store))?;
-    let must_move = must_evict_leader(report, cluster);
+    let (space, is_shared, fewest, to) =
+        candidates.min_by_key(|(space, shared, few, it)| (*space, *shared, *few, it.store))?;
+    // Among stores that are all short of space, leaders are balanced as usual.
+    let must_move = must_evict_leader(report, cluster) || space < from.free_space();
+    if !must_move && space > from.free_space() {
+        return None;
+    }
     if !must_move && !cluster.region_labels.allow_balancing(&report.region.range) {
         return None;
     }
@@ -42,11 +47,22 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     // A difference of 5 % counts as even, because a transfer is not free.
     let most = from.weighted_leaders();
     let is_uneven = most > fewest + LEADER_TOLERANCE_MIN.max(most / 20);
+    // With a small weight, one leader is more than that, and would come back.
+    let target = cluster.stores.get(&to.store)?;
+    let is_uneven = is_uneven
+        && from.weigh_leaders(from.leaders.saturating_sub(1))
+            >= target.weigh_leaders(target.leaders + 1);
     (is_uneven && !cluster.is_hot(report)).then_some(OperatorPlan::TransferLeader(*to))
 }
 
-/// Returns true if the leader has to leave its store, whatever that does to the balance.
-pub fn must_evict_leader(report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
+/// Returns true if the leader should leave its store, whatever that does to the balance.
+pub fn is_leader_unwanted(report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
+    let store = report.leader.and_then(|leader| cluster.stores.get(&leader.store));
+    store.is_some_and(|store| store.sheds_leaders()) || must_evict_leader(report, cluster)
+}
+
+/// Returns true if any store that can lead is better than the leader's.
+fn must_evict_leader(report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
     report.leader.is_some_and(|leader| {
         let store = cluster.stores.get(&leader.store);
         store.is_some_and(|it| it.is_overloaded() || it.leader_weight == 0)

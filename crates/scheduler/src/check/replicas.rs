@@ -4,7 +4,7 @@
 //!
 //! | state of the region | plan |
 //! |---|---|
-//! | a learner is down | remove it |
+//! | a learner is down, or an orphan learner's store is silent | remove it |
 //! | an orphan learner, and too few voters | promote it when it has caught up |
 //! | an orphan learner, and a voter to replace | swap them |
 //! | an orphan learner otherwise | remove it |
@@ -69,6 +69,8 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
         } else {
             worst.map(|&old| OperatorPlan::SwapLearner { new: learner, old })
         };
+        // On a silent store it would never catch up, and hold up the repair.
+        let plan = plan.filter(|_| cluster.is_connected(learner.store));
         return match plan.filter(|plan| plan.keeps_isolation(report, cluster)) {
             Some(plan) => has_caught_up.then_some(plan),
             None => Some(OperatorPlan::RemovePeer(learner)),

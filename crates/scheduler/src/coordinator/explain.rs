@@ -53,7 +53,8 @@ impl Coordinator {
         if let Some(view) =
             self.operator_of(region).filter(|view| view.status == OperatorStatus::Running)
         {
-            let step = view.operator.current_step().map(ToString::to_string).unwrap_or_default();
+            let step = view.operator.current_step().map(ToString::to_string);
+            let step = step.unwrap_or_else(|| "its next store is at the arriving limit".to_owned());
             return format!("{} is running: {step}", view.operator.description);
         }
         if !report.is_reported() {
@@ -103,7 +104,9 @@ fn reason_without_peer(
         StoreCondition { health: StoreHealth::Down, .. } => "it is down",
         StoreCondition { health: StoreHealth::Disconnected, .. } => "its heartbeats are missing",
         _ if store.stats.disk == DiskHealth::Slow => "its disk is slow",
-        _ if !store.can_accept_peer() => "its disk is nearly full",
+        _ if !store.can_accept_peer() || !store.has_room_for(report.size_bytes) => {
+            "its disk is nearly full"
+        }
         _ if store.is_at_arriving_limit() => "it is at its limit of arriving peers",
         _ => "",
     };
@@ -121,7 +124,7 @@ fn reason_without_peer(
     let data = peers.iter().filter_map(|peer| cluster.stores.get(&peer.store));
     let most = data.map(StoreCondition::weighted_data).max().unwrap_or_default();
     let difference = most.saturating_sub(store.weighted_data());
-    if difference <= 2 * report.weight_bytes() {
+    if most <= store.weighted_data_with(2 * report.weight_bytes()) {
         return format!("it has about as much data as the others ({} MiB less)", difference >> 20);
     }
     if cluster.config.is_enabled(Task::Data) {

@@ -207,36 +207,29 @@ fn a_patrol_covers_all_regions_page_by_page() {
 }
 
 #[test]
-fn a_group_is_scattered_with_one_move_per_region() {
+fn a_group_is_scattered_within_the_arriving_limits_and_the_rest_is_queued() {
     // The three peers of each region are on stores 1 to 3, led by store 1, and there are six
     // stores.
-    let mut world = World::with_peers(12, 3);
+    let mut world = World::with_peers(60, 3);
     world.stores = 6;
-    let all: Vec<_> = (1..=12).map(|id| RegionId::new(id).unwrap()).collect();
+    let all: Vec<_> = (1..=60).map(|id| RegionId::new(id).unwrap()).collect();
     let started = world.with(|coordinator, context| coordinator.scatter(&all, "", context));
-    assert_eq!(started.len(), 12);
-    let mut arriving = BTreeMap::new();
-    let mut leaders = BTreeMap::new();
-    for (view, _) in &started {
-        let operator = &view.operator;
-        assert_eq!(operator.description, "scatter-region");
-        if let Some(store) = operator.receiving_store() {
-            *arriving.entry(store.get()).or_default() += 1;
-        }
-        let Some(OperatorStep::TransferLeader(leader)) = operator.steps().last() else {
-            panic!("{operator}")
-        };
-        *leaders.entry(leader.store.get()).or_default() += 1;
-    }
-    // The first region stays; balanced are six of the 36 peers per store.
-    assert_eq!(arriving, BTreeMap::from([(4, 4), (5, 4), (6, 3)]));
-    assert_eq!(leaders, BTreeMap::from([(1, 2), (2, 2), (3, 2), (4, 2), (5, 2), (6, 2)]));
-    // A repeated request returns the running operators; the first one is already finished.
-    let again = world.with(|coordinator, context| coordinator.scatter(&all, "", context));
-    assert_eq!(again.len(), 12);
-    for ((before, _), (now, instruction)) in started.iter().zip(&again).skip(1) {
-        assert_eq!((now, instruction), (before, &None));
-    }
+    assert_eq!(started.len(), 60);
+    assert!(started.iter().all(|(view, _)| view.operator.description == "scatter-region"));
+    let arriving = &world.coordinator.arriving;
+    assert!(arriving.values().all(|count| *count <= ARRIVING_MAX), "{arriving:?}");
+    let waits = |view: &&OperatorView| view.operator.steps().is_empty();
+    let queued = started.iter().map(|(view, _)| view).find(waits).expect("some have to wait");
+    assert_eq!(queued.status, OperatorStatus::Running);
+    let region = queued.operator.region;
+    assert!(world.coordinator.operators().any(|view| view == *queued));
+    // A repeated request returns the operator that is running or queued.
+    let again = world.with(|coordinator, context| coordinator.scatter(&[region], "", context));
+    assert_eq!(again, [(queued.clone(), None)]);
+    let cancelled = world.coordinator.cancel(region, world.now).unwrap();
+    assert!(
+        cancelled.status == OperatorStatus::Cancelled && !world.coordinator.has_operator(region)
+    );
 }
 
 #[test]

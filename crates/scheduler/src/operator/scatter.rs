@@ -2,16 +2,16 @@
 //!
 //! Only the distribution of the group counts, not the other regions of the stores: scattering
 //! usually prepares for heavy load on these regions. The regions are placed one after the other.
-//! Each one moves at most one peer, to the store with the fewest peers of the group so far, and its
+//! Their peers move to the stores with the fewest peers of the group so far for their share, and each
 //! leader goes to the store with the fewest leaders of the group.
 //!
 //! TiDB sends one request for each region of a table, so a group outlasts its requests.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use kiva_base::{Moment, Peer, PeerRole, StoreId};
+use kiva_base::{Moment, Peer, PeerRole, Region, StoreId};
 
-use super::OperatorPlan;
 use crate::cluster::ClusterView;
 use crate::limits::{SCATTER_GROUP_CHARS_MAX, SCATTER_GROUP_TTL, SCATTER_GROUPS_MAX};
 use crate::regions::RegionHeartbeat;
@@ -49,50 +49,68 @@ pub(crate) struct ScatterPlanner {
     leaders: BTreeMap<StoreId, usize>,
 }
 
+/// Placement of one region of a group.
+#[derive(Debug)]
+pub(crate) struct ScatterTarget {
+    /// Peers to replace one after the other, each with the store of its successor.
+    pub(crate) moves: VecDeque<(Peer, StoreId)>,
+    pub(crate) leader: StoreId,
+}
+
 impl ScatterPlanner {
     /// Plans the next region. `None` if no peer could lead it now.
     pub(crate) fn plan(
         &mut self,
         report: &RegionHeartbeat,
         cluster: &ClusterView,
-    ) -> Option<OperatorPlan> {
-        let region = &report.region;
-        let moved = self.find_move(report, cluster);
-        let removed = moved.map(|(old, _)| old.id);
-        let stays = |peer: &&Peer| {
-            Some(peer.id) != removed
-                && peer.role == PeerRole::Voter
-                && cluster.is_reliable(report, peer)
-        };
-        let candidates = region.peers.iter().filter(stays).map(|peer| peer.store);
+    ) -> Option<ScatterTarget> {
+        let mut region = report.region.clone();
+        let mut moves = VecDeque::new();
+        if cluster.has_desired_peers(&region) && cluster.is_region_healthy(report) {
+            let mut crowded = region.peers.clone();
+            crowded.sort_by_key(|peer| Reverse((self.crowding(peer.store, cluster), peer.id)));
+            for old in crowded {
+                let Some(to) = self.better_store(&region, &old, report.size_bytes, cluster) else {
+                    continue;
+                };
+                region.peers.retain(|peer| peer.id != old.id);
+                region.peers.push(Peer { store: to, ..old });
+                moves.push_back((old, to));
+            }
+        }
+        let voters = region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+        let candidates = voters.filter(|peer| cluster.is_reliable(report, peer)).map(|it| it.store);
         let leads = |store: &StoreId| report.leader.is_some_and(|leader| leader.store == *store);
-        let leader = candidates.chain(moved.map(|(_, store)| store)).min_by_key(|store| {
-            let is_allowed = cluster.rules_allow_leader(region, *store);
-            (!is_allowed, count(&self.leaders, *store), !leads(store), *store)
+        let leader = candidates.min_by_key(|store| {
+            let is_allowed = cluster.rules_allow_leader(&region, *store);
+            let is_unwanted = cluster.stores.get(store).is_some_and(|it| it.sheds_leaders());
+            (!is_allowed, is_unwanted, count(&self.leaders, *store), !leads(store), *store)
         })?;
         *self.leaders.entry(leader).or_default() += 1;
-        let remaining = region.peers.iter().filter(|peer| Some(peer.id) != removed);
-        for store in remaining.map(|peer| peer.store).chain(moved.map(|(_, store)| store)) {
-            *self.peers.entry(store).or_default() += 1;
+        for peer in &region.peers {
+            *self.peers.entry(peer.store).or_default() += 1;
         }
-        Some(OperatorPlan::Scatter { moved, leader })
+        Some(ScatterTarget { moves, leader })
     }
 
-    /// Returns a peer to move and its new store.
-    fn find_move(
+    /// Returns the store with the fewest peers of the group, if that of `old` has more.
+    fn better_store(
         &self,
-        report: &RegionHeartbeat,
+        region: &Region,
+        old: &Peer,
+        bytes: u64,
         cluster: &ClusterView,
-    ) -> Option<(Peer, StoreId)> {
-        let region = &report.region;
-        if !cluster.has_desired_peers(region) || !cluster.is_region_healthy(report) {
-            return None;
-        }
-        let by_peers = |peer: &&Peer| (count(&self.peers, peer.store), peer.id);
-        let old = region.peers.iter().max_by_key(by_peers)?;
-        let free = cluster.replacement_stores(region, old);
-        let (to, _) = free.min_by_key(|(id, store)| (count(&self.peers, *id), store.peers))?;
-        (count(&self.peers, old.store) > count(&self.peers, to)).then_some((*old, to))
+    ) -> Option<StoreId> {
+        let free = cluster.replacement_stores(region, old, bytes);
+        let (least, _, to) =
+            free.map(|(id, it)| (self.crowding(id, cluster), it.peers, id)).min()?;
+        (self.crowding(old.store, cluster) > least).then_some(to)
+    }
+
+    /// Returns the peers of the group that a store has with one more, divided by its share.
+    fn crowding(&self, store: StoreId, cluster: &ClusterView) -> u64 {
+        let condition = cluster.stores.get(&store);
+        condition.map_or(u64::MAX, |it| it.weighted_with_next(count(&self.peers, store)))
     }
 }
 

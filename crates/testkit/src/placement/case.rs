@@ -52,6 +52,17 @@ pub enum CaseEvent {
     SlowDisk(u64),
     /// A [`Self::ReadHotspot`]; twenty seconds later, the second store is slow for a minute.
     SlowDiskAfterHotspot(u64),
+    /// Every region led by the first store gets a few writes with this many MiB per second.
+    LargeWrites(u64),
+    /// All regions grow by this many percent, one every ten seconds.
+    Growth(u64),
+    /// Another program fills this many percent of the first store's disk, one every ten seconds.
+    DiskFills(u64),
+    /// This many empty stores join, and all regions are scattered while data balancing is paused.
+    Scatter(u64),
+    /// Two empty stores join, and the first fails while it receives peers. Then an old one is
+    /// drained, long before the failed one counts as down.
+    TargetFailure,
 }
 
 impl Case {
@@ -74,7 +85,7 @@ impl Case {
     };
 
     /// All test cases.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::JOIN,
         Self {
             name: "death",
@@ -116,6 +127,23 @@ impl Case {
             description: "the disk of one of four stores is slow for a minute",
             stores: 4,
             event: CaseEvent::SlowDisk(60),
+            ..Self::JOIN
+        },
+        Self {
+            name: "small",
+            description: "the data doubles on five stores, of which one has a tenth of the disk",
+            stores: 5,
+            regions: 39,
+            region_mib: 256,
+            topology: Topology { disks: &[1_500, 1_500, 1_500, 1_500, 150], ..Topology::FLAT },
+            event: CaseEvent::Growth(100),
+            ..Self::JOIN
+        },
+        Self {
+            name: "spread",
+            description: "the regions of three stores are scattered over twelve",
+            regions: 240,
+            event: CaseEvent::Scatter(9),
             ..Self::JOIN
         },
         Self {

@@ -17,11 +17,13 @@ use kiva_base::{
     RaftTerm, Region, RegionId, RegionLoad, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
+use kiva_raftlog::disk::Space;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::operator::{Action, ManualOperator, ManualOperatorKind};
 use kiva_scheduler::regions::DownPeer;
 use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestError, RequestedSettings, Scheduler, StoreStats,
+    Instruction, Options, RegionHeartbeat, RequestError, RequestedSettings, Scheduler,
+    StoreSettings, StoreStats,
 };
 
 use super::{Case, CaseEvent, FatalFailures, execute_instruction, invariant};
@@ -68,6 +70,8 @@ pub struct BalanceResult {
     pub transfers: u64,
     /// Peers and leaders moved in the ten minutes after the cluster had settled.
     pub moved_after_settling: u64,
+    /// Most regions at a time whose leader refused writes for lack of space.
+    pub refusing_regions: usize,
     /// Final imbalance of the stores.
     pub imbalance: Imbalance,
     /// Samples of all stores over time.
@@ -120,6 +124,8 @@ struct PlacementModel {
     last_instruction_ms: u64,
     /// Store with a slow disk, and the period of that.
     slow: (StoreId, std::ops::Range<u64>),
+    /// Percent of the first store's disk that another program uses.
+    foreign_percent: u64,
     result: BalanceResult,
 }
 
@@ -263,6 +269,7 @@ impl PlacementModel {
             next_event: 0,
             last_instruction_ms: 0,
             slow: (store_id(1), 0..0),
+            foreign_percent: 0,
             result: BalanceResult::default(),
         };
         for store in &stores {
@@ -358,8 +365,57 @@ impl PlacementModel {
                 self.slow = (store_id(2), self.now() + 20_000..self.now() + 80_000);
                 self.apply_event(CaseEvent::ReadHotspot(keys_read))?;
             }
+            CaseEvent::LargeWrites(mib) => {
+                let bytes_written = mib * MIB;
+                self.heat_first_store(RegionLoad { keys_written: 8, bytes_written, keys_read: 0 });
+            }
+            CaseEvent::Growth(percent) => {
+                for _ in 0..percent {
+                    self.update_regions(|report| {
+                        report.size_bytes += case.region_mib * MIB / 100;
+                        true
+                    });
+                    self.run_for(HEARTBEAT_MS)?;
+                }
+            }
+            CaseEvent::DiskFills(percent) => {
+                for used in 1..=percent {
+                    self.foreign_percent = used;
+                    self.run_for(HEARTBEAT_MS)?;
+                }
+            }
+            CaseEvent::Scatter(count) => self.scatter_all(count)?,
+            CaseEvent::TargetFailure => self.fail_target()?,
         }
         Ok(())
+    }
+
+    fn scatter_all(&mut self, new_stores: u64) -> Result<(), String> {
+        complete(self.scheduler.pause_task("data", true));
+        self.apply_event(CaseEvent::StoresJoin(new_stores))?;
+        // One request for each region, as TiDB sends them.
+        for report in self.regions() {
+            for (_, instruction) in self.scheduler.scatter(&[report.region.id], "table") {
+                if let Some(instruction) = instruction {
+                    self.send_instruction(instruction);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn fail_target(&mut self) -> Result<(), String> {
+        complete(self.scheduler.set_setting("store-down-ms", &GIVE_UP_MS.to_string()));
+        self.apply_event(CaseEvent::StoresJoin(2))?;
+        self.run_for(HEARTBEAT_MS / 2)?;
+        self.stores.remove(&store_id(self.case.stores + 1));
+        let drained = StoreSettings { leader_weight: 0, ..StoreSettings::default() };
+        complete(self.scheduler.put_store_settings(1, drained));
+        Ok(())
+    }
+
+    fn run_for(&mut self, time_ms: u64) -> Result<(), String> {
+        (0..time_ms / PATROL_MS).try_for_each(|_| self.step())
     }
 
     /// Puts a load on each region that the first store leads.
@@ -451,15 +507,19 @@ impl PlacementModel {
         Ok(())
     }
 
-    fn send_store_heartbeats(&self) {
+    fn send_store_heartbeats(&mut self) {
         let case = &self.case;
         let mean_bytes = case.regions * case.region_mib * MIB * REPLICAS / case.stores;
         for store in self.stores.keys() {
             let is_slow = *store == self.slow.0 && self.slow.1.contains(&self.now());
             let disk = if is_slow { DiskHealth::Slow } else { DiskHealth::Healthy };
             let capacity = case.topology.capacity_bytes(*store, mean_bytes);
-            let available =
-                capacity.saturating_sub(self.scheduler.store_regions(*store).size_bytes);
+            let foreign = if store.get() == 1 { capacity / 100 * self.foreign_percent } else { 0 };
+            let regions = self.scheduler.store_regions(*store);
+            let available = capacity.saturating_sub(regions.size_bytes + foreign);
+            if available < (Space { total: capacity, free: available }).low_watermark() {
+                self.result.refusing_regions = regions.leaders.max(self.result.refusing_regions);
+            }
             let stats = StoreStats { disk, capacity, available, ..StoreStats::default() };
             match self.scheduler.on_store_heartbeat(store.get(), stats) {
                 Ok(()) | Err(RequestError::StoreTombstone(_)) => {}
@@ -602,7 +662,8 @@ impl PlacementModel {
     }
 
     fn finish_transfer(&mut self, region: RegionId, peer: Peer) {
-        let Some(known) = self.region_report(region) else { return };
+        let known = self.region_report(region).filter(|_| self.stores.contains_key(&peer.store));
+        let Some(known) = known else { return };
         let mut report = RegionHeartbeat::clone(&known);
         report.pending.retain(|pending| pending.id != peer.id);
         self.report(report);

@@ -19,13 +19,17 @@ pub struct Topology {
     pub levels: &'static [&'static str],
     /// Gives the stores different weights, and the second one a disk that its regions fill.
     pub is_unequal: bool,
+    /// Sizes of the disks in percent of the mean data per store, dealt to the stores in turn. Empty
+    /// for equal disks with plenty of space.
+    pub disks: &'static [u64],
     /// Demands a voter on an SSD, and a learner in the first zone.
     pub has_rules: bool,
 }
 
 impl Topology {
     /// Three zones, which placement ignores.
-    pub const FLAT: Self = Self { zones: 3, levels: &[], is_unequal: false, has_rules: false };
+    pub const FLAT: Self =
+        Self { zones: 3, levels: &[], is_unequal: false, disks: &[], has_rules: false };
     /// Three zones, which keep the replicas apart.
     pub const ZONES: Self = Self { levels: &["zone"], ..Self::FLAT };
 
@@ -61,7 +65,11 @@ impl Topology {
 
     /// Returns the disk size of a store, given the mean amount of data per store.
     pub(super) fn capacity_bytes(&self, store: StoreId, mean_bytes: u64) -> u64 {
-        if self.is_unequal && store.get() == 2 { mean_bytes } else { 100 * mean_bytes }
+        match self.disks {
+            [] if self.is_unequal && store.get() == 2 => mean_bytes,
+            [] => 100 * mean_bytes,
+            disks => mean_bytes / 100 * disks[(store.get() as usize - 1) % disks.len()],
+        }
     }
 
     pub(super) fn rules(&self) -> Vec<Rule> {
