@@ -239,8 +239,13 @@ impl State {
         }
     }
 
-    /// Returns the time of the last store heartbeat with writes since this member leads, in Unix
-    /// milliseconds, or 0.
+    /// Records the start of a store, which may have ended before it reported its last writes.
+    pub fn on_store_start(&mut self, wall_ms: u64) {
+        self.last_write_ms = wall_ms;
+    }
+
+    /// Returns the time of the last store heartbeat with writes, or of the last start of a store,
+    /// since this member leads: in Unix milliseconds, or 0.
     pub fn last_write_ms(&self) -> u64 {
         self.last_write_ms
     }

@@ -1,7 +1,7 @@
 //! Aging of a store on a disk: `kiva churn` turns over its live data, in each pattern.
 //!
 //! Disk use is that of the engine's files. The Raft log has a bound of its own. After the load the
-//! store is killed and restarted, and then left idle.
+//! servers are killed and restarted, and then left idle.
 
 mod rocksdb;
 
@@ -45,7 +45,7 @@ pub(crate) struct Plan {
     #[arg(long, default_value_t = 20)]
     turnover_seconds: u64,
     /// Time without writes at the end
-    #[arg(long, default_value_t = 45)]
+    #[arg(long, default_value_t = 50)]
     idle_seconds: u64,
     /// Directory for the plots
     #[arg(long, default_value = "target")]
@@ -168,8 +168,7 @@ fn measure(plan: &Plan, pattern: &str, mode: AgeMode, harness: Harness<'_>) -> R
 /// Returns the highest memory use in MiB from a restart after a kill on.
 #[expect(clippy::disallowed_methods, reason = "leaves real processes alone for a while")]
 fn restart_and_idle(cluster: &mut ProcessCluster, seconds: u64) -> Result<f64> {
-    cluster.kill(Store(0))?;
-    cluster.start(Store(0))?;
+    cluster.kill_and_restart()?;
     std::thread::sleep(Duration::from_secs(seconds));
     cluster.process(Store(0)).memory("VmHWM")
 }

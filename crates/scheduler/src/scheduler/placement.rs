@@ -127,6 +127,10 @@ impl Scheduler {
             }
             Err(refusal) => return Err(refusal.into()),
         };
+        if report.is_start {
+            let wall_ms = self.time_ms();
+            self.shared.state_mut().on_store_start(wall_ms);
+        }
         let mut writer = self.writer().await?;
         let known = self.shared.state().store_log(store);
         let is_displaced = known.is_displaced_by(report);
