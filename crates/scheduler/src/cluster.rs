@@ -338,8 +338,8 @@ impl ClusterView {
 
     /// Selects the store for the next peer of this region, which replaces `removed` if given. The
     /// store must have no peer of the region and satisfy the rules for this role. Preferred is the
-    /// best isolation of the voters, then the greatest distance to the other peers, then room on the
-    /// disk, then the fewest peers for its share, then the least data.
+    /// best isolation of the voters, then the greatest distance to the other peers, then room on
+    /// the disk, then the fewest peers for its share, then the least data.
     pub fn select_store(
         &self,
         report: &RegionHeartbeat,

@@ -168,8 +168,8 @@ impl Coordinator {
         out
     }
 
-    /// Adds the peers and leaders of the running operators to the stores. Heartbeats show a move only
-    /// when it is done, so every decision would choose the same emptiest store.
+    /// Adds the peers and leaders of the running operators to the stores. Heartbeats show a move
+    /// only when it is done, so every decision would choose the same emptiest store.
     fn count_running(&self, context: &mut SchedulingContext<'_>) {
         for (store, count) in &self.arriving {
             if let Some(condition) = context.cluster.stores.get_mut(store) {
@@ -418,7 +418,8 @@ impl Coordinator {
         let has_arrived = arriving != running.operator.receiving_store();
         // A peer must not become a voter if its store has failed or lost its log in the meantime.
         let added = running.operator.current_step().and_then(OperatorStep::added_voter);
-        // A silent store is down only after half an hour, for which a repair or a drain cannot wait.
+        // A silent store is down only after half an hour, for which a repair or a drain cannot
+        // wait.
         let is_patient = running.operator.origin == OperatorOrigin::Administrator
             && running.operator.description != OperatorPlan::SCATTER;
         let must_not_vote = report.zip(added).is_some_and(|(report, added)| {

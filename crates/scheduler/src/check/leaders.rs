@@ -1,10 +1,9 @@
 //! Leader balancing: spreads leaders evenly over the stores that can serve them well.
 //!
 //! The leader handles all requests of a region. A store with a slow disk or an overloaded engine
-//! therefore transfers its leaders for as long as that lasts, and so does one that is about to refuse
-//! writes for lack of space. A store that leads clearly more
-//! regions than another one transfers some of them, for example after a restart, a failure, or when
-//! a store joins.
+//! therefore transfers its leaders for as long as that lasts, and so does one that is about to
+//! refuse writes for lack of space. A store that leads clearly more regions than another one
+//! transfers some of them, for example after a restart, a failure, or when a store joins.
 //!
 //! Administrators can exclude a store from leadership or make it lead as much as possible, and
 //! placement rules can restrict the stores that may lead. Leaders of hot regions are placed by load

@@ -2,8 +2,8 @@
 //!
 //! Only the distribution of the group counts, not the other regions of the stores: scattering
 //! usually prepares for heavy load on these regions. The regions are placed one after the other.
-//! Their peers move to the stores with the fewest peers of the group so far for their share, and each
-//! leader goes to the store with the fewest leaders of the group.
+//! Their peers move to the stores with the fewest peers of the group so far for their share, and
+//! each leader goes to the store with the fewest leaders of the group.
 //!
 //! TiDB sends one request for each region of a table, so a group outlasts its requests.
 

@@ -200,8 +200,8 @@ impl Scheduler {
         state.safe_points().active_barriers(now).min_by_key(|it| it.safe_point).cloned()
     }
 
-    /// Returns the time of the last sign of writes since this member leads, in Unix milliseconds, or
-    /// 0.
+    /// Returns the time of the last sign of writes since this member leads, in Unix milliseconds,
+    /// or 0.
     pub fn last_write_ms(&self) -> u64 {
         self.shared.state().last_write_ms()
     }

@@ -288,7 +288,8 @@ fn stores_are_known_by_id_and_address() {
     let stats = StoreStats { keys_written: 1, ..stats };
     test.scheduler.on_store_heartbeat(moved.id.get(), stats).unwrap();
     assert_eq!(test.scheduler.last_write_ms(), 1_000_000);
-    // A store that was killed has not reported its last writes, whose garbage must be collected too.
+    // A store that was killed has not reported its last writes, whose garbage must be collected
+    // too.
     test.crash(0);
     let start = kiva_scheduler::log_loss::LogReport { position: 0, is_start: true, log_id: None };
     done(test.scheduler.on_log_report(moved.id.get(), start)).unwrap();
