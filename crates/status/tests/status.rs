@@ -323,6 +323,8 @@ fn the_page_shows_the_engines_that_report() {
     let old = activity(1, 1, &[]);
     let engine = EngineActivity {
         level_bytes: vec![0, 5, 0, 70],
+        live_bytes: 60,
+        dead_bytes: 15,
         compacted_bytes: 300,
         l0_stall_us: 180_000,
         cache_hits: 3,
@@ -332,8 +334,25 @@ fn the_page_shows_the_engines_that_report() {
     it.activity.record(1, NOW_MS, old.clone());
     it.activity.record(2, NOW_MS, StoreActivity { engine: Some(engine), ..old });
     let rows = tables::engines(&it.status()).rows.concat().join("|");
-    assert_eq!(rows, "2|L1 5 B, L3 70 B|0|0 B|0 B|0 B|30 B|0 B|L0 180 ms|-|75 %");
+    assert_eq!(rows, "2|60 B|15 B|L1 5 B, L3 70 B|0|0 B|0 B|30 B|0 B|L0 180 ms|-|75 %");
     assert!(page::render(&it.status()).contains("L0 180 ms"));
+}
+
+#[test]
+fn a_damaged_replica_is_named_until_it_is_replaced() {
+    let mut it = three();
+    let engine = Some(EngineActivity { damaged_files: 1, ..EngineActivity::default() });
+    let repaired = StoreActivity { engine, ..activity(1, 1, &[]) };
+    it.activity.record(
+        2,
+        NOW_MS,
+        StoreActivity { damaged_regions: vec![7, 9], ..repaired.clone() },
+    );
+    assert_eq!(it.status().health, ClusterHealth::Degraded);
+    assert_eq!(it.status().messages[0].text, "Store 2 cannot read some keys of regions 7, 9.");
+    it.activity.record(2, NOW_MS, repaired);
+    assert_eq!(it.status().health, ClusterHealth::Healthy);
+    assert_eq!(it.messages(), ["files_damaged"]);
 }
 
 #[test]

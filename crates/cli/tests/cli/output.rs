@@ -78,6 +78,7 @@ const SCRIPT: &str = "
     ctl store weight 1 --leaders 2
     ctl store limit 1 10
     ctl store regions 1
+    ctl store compact 1
     ctl store drain 99
     ctl store remove 99
     ctl member list
@@ -135,6 +136,7 @@ const SCRIPT: &str = "
 const STOPPED_SCRIPT: &str = "
     ctl log inspect --data-dir data/store-0
     ctl data inspect --data-dir data/store-0
+    ctl data salvage --data-dir data/store-0
     ctl recover member --data-dir data/scheduler-0 --yes
     ctl recover scheduler --from-store data/store-0 --data-dir new --yes
 ";
