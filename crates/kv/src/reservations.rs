@@ -18,7 +18,8 @@
 //! No later writer may have such a lock. So the client first claims with its age, and only then
 //! takes the start timestamp, which replaces the age. A writer that is held back may still have a
 //! lock on another key, for which one of the earlier writers waits. So after two lost attempts the
-//! claim lets all of them pass, and counts from the third.
+//! claim lets all of them pass, and counts from the third; again after four more, eight more, and
+//! so on. At a fixed interval, each group of writers would keep the owner losing until the next.
 //!
 //! Reservations only decide who waits. They are in the memory of one store, and if they are lost or
 //! at the wrong store, a transaction has one more conflict.
@@ -63,7 +64,7 @@ struct Reservation {
 
 #[derive(Clone, Copy)]
 struct Claim {
-    /// Start timestamp of the last odd attempt under this claim. Later writers wait.
+    /// Start timestamp of the last attempt that has let earlier writers pass. Later ones wait.
     since: Timestamp,
     /// Start timestamp of the current attempt.
     owner: Timestamp,
@@ -184,7 +185,7 @@ impl Reservations {
             if start_ts > claim.owner {
                 claim.owner = start_ts;
                 claim.attempts += 1;
-                if !claim.attempts.is_multiple_of(2) {
+                if (claim.attempts + 1).is_power_of_two() {
                     claim.since = start_ts;
                     own.waiters.clear();
                 }

@@ -82,6 +82,17 @@ fn writers_that_were_held_back_pass_after_two_lost_attempts() {
 }
 
 #[test]
+fn the_owner_gets_ever_more_attempts_between_two_groups_of_writers() {
+    let all = Reservations::default();
+    queue(&all, 1, "", "w");
+    let lets_pass = |attempt: &u64| {
+        all.claim(Timestamp(1), Timestamp(10 * attempt), HOLD, at(0));
+        !is_held_back(&all, 10 * attempt - 5, "w", 0)
+    };
+    assert_eq!(Vec::from_iter((1..=40).filter(lets_pass)), [1, 3, 7, 15, 31]);
+}
+
+#[test]
 fn no_number_of_attempts_extends_a_claim_beyond_the_limit() {
     let all = Reservations::default();
     queue(&all, 1, "", "w");
