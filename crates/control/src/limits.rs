@@ -22,6 +22,9 @@ pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a store fetches the GC safe point.
 pub const SAFE_POINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The same while the safe point is only seconds old.
+pub const SAFE_POINT_POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+
 /// Interval of searches for orphaned locks; a command that meets one starts a search at once.
 pub const ORPHANS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::future::{pending, select};
 use futures_util::lock::Mutex;
@@ -16,7 +17,7 @@ use kiva_scheduler::limits::LOCK_WAIT_TTL;
 use super::StoreAgent;
 use crate::limits::{
     LOCK_WAITS_INTERVAL, LOCK_WAITS_REPORTED_MAX, ORPHANS_IN_FLIGHT_MAX, ORPHANS_POLL_INTERVAL,
-    ORPHANS_TIMEOUT, UPLOADS_POLL_INTERVAL,
+    ORPHANS_TIMEOUT, SAFE_POINT_POLL_INTERVAL_MIN, UPLOADS_POLL_INTERVAL,
 };
 use crate::port::ClientFactory;
 
@@ -26,7 +27,10 @@ impl StoreAgent {
         let mut worker = GcWorker::default();
         let mut collected = Timestamp::ZERO;
         loop {
-            self.clock().sleep(self.options.safe_point_interval).await;
+            // With a short life time, the usual interval would keep several times its versions.
+            let age_ms = self.clock().wall_ms().saturating_sub(collected.physical_ms());
+            let interval = (Duration::from_millis(age_ms) / 8).max(SAFE_POINT_POLL_INTERVAL_MIN);
+            self.clock().sleep(interval.min(self.options.safe_point_interval)).await;
             let safe_point = match self.scheduler.safe_point().await {
                 Ok(safe_point) if safe_point > collected => safe_point,
                 Ok(_) => continue,
