@@ -59,7 +59,7 @@ impl ScanChangesCommand {
         let recent = self.manager.recent_commits();
         recent.watch(self.region, self.manager.max_ts().get());
         let locks = self.manager.lock_keys(self.region, self.version, until);
-        Some(ChangeHints { locks, records: recent.keys(self.region, after, until)? })
+        Some(ChangeHints { locks, records: recent.keys(self.region, after, until, usize::MAX)? })
     }
 
     /// Fails if the client may have passed the commit timestamp of an import before it was written.

@@ -7,7 +7,7 @@
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{
     ClusterVersion, EncodedKey, Epoch, Feature, Key, KeyRange, LockInfo, Moment, RegionError,
-    Timestamp,
+    RegionId, Timestamp,
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::router::RequestContext;
@@ -16,6 +16,7 @@ use kiva_txn::validate::NewerWrite;
 use kiva_txn::{Outcome, ReadRules, StoredTs};
 
 use crate::admission::AdmissionClass;
+use crate::concurrency_manager::ConcurrencyManager;
 use crate::error::{Error, Refusal};
 use crate::metrics::CommandKind;
 
@@ -89,6 +90,8 @@ pub struct RegionView<'a> {
     pub response_size_max: usize,
     /// Rules for the locks that a transactional read meets.
     pub rules: &'a ReadRules,
+    /// State that the store has of the regions it leads, with the id of this one.
+    pub leader: Option<(&'a ConcurrencyManager, RegionId)>,
 }
 
 impl RegionView<'_> {

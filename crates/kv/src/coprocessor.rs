@@ -205,6 +205,7 @@ mod tests {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &ReadRules::default(),
+            leader: None,
         };
         let snapshot = VersionedView { view: &view, version: Timestamp(3) };
         let rows = keys.map(|key| snapshot.get_if_local(&key.0).expect("no error"));

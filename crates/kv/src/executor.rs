@@ -188,6 +188,7 @@ impl Executor {
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
+        shared.concurrency.empty_ranges().set_deleted_min(options.skipped_deletes_min);
         Self { shared: Arc::new(shared) }
     }
 
@@ -792,7 +793,7 @@ impl Shared {
         }
     }
 
-    fn region_view<'a>(&self, view: &'a ReadView, rules: &'a ReadRules) -> RegionView<'a> {
+    fn region_view<'a>(&'a self, view: &'a ReadView, rules: &'a ReadRules) -> RegionView<'a> {
         RegionView {
             snapshot: &*view.snapshot,
             range: &view.region.range,
@@ -804,6 +805,7 @@ impl Shared {
             gc_watermark: self.router.gc_watermark().get(),
             response_size_max: self.response_size_max,
             rules,
+            leader: Some((&self.concurrency, view.region.id)),
         }
     }
 

@@ -218,6 +218,12 @@ pub(crate) const RECENT_COMMITS_AGE_MS: u64 = 5 * 60 * 1_000;
 /// Memory of an indexed commit in bytes, besides its key: two entries, and their allocations.
 pub(crate) const RECENT_COMMIT_OVERHEAD: usize = 200;
 
+/// Ranges of deleted keys that a store remembers, about one for each queue.
+pub(crate) const EMPTY_RANGES_MAX: usize = 256;
+
+/// Most recent commits that a scan looks through in order to skip such a range.
+pub(crate) const EMPTY_RANGE_COMMITS_MAX: usize = 256 * 1024;
+
 /// Most indexed commits that are read or expired at a time. Writes wait for that long, some tens of
 /// microseconds.
 pub(crate) const RECENT_COMMITS_STEP: usize = 1_024;

@@ -25,6 +25,7 @@ use crate::command::{
     Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, PairVisitor, ReadCommand, ReadStats,
     RegionView, WriteCommand,
 };
+use crate::empty_ranges;
 use crate::error::{Error, Refusal};
 use crate::executor::Executor;
 use crate::limits::{PRIMARY_RETRY_DELAY, PRIMARY_WAIT_MAX, SHORT_BATCH_MAX, check_value};
@@ -490,7 +491,7 @@ impl ReadCommand for Scan {
         if let Err(error) = check_read_ts(self.version, view) {
             return Ok(Err(error));
         }
-        Ok(kiva_txn::scan(view.snapshot, self, view.range, &rules_with_limit(view))?)
+        Ok(empty_ranges::scan(view, self, &rules_with_limit(view))?)
     }
 
     fn visit_pairs(

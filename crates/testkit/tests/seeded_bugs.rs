@@ -104,7 +104,8 @@ fn every_seeded_bug_of_transactions_is_found() {
             TxnFlaw::DeletionEntersNextKeyspace => WorkloadKind::Register,
             TxnFlaw::ValidationIgnoresLocks
             | TxnFlaw::ValidationIgnoresInFlight
-            | TxnFlaw::ValidationInTheFuture => WorkloadKind::Serializable,
+            | TxnFlaw::ValidationInTheFuture
+            | TxnFlaw::ScanIgnoresRefilledRange => WorkloadKind::Serializable,
             TxnFlaw::AtomicRepeatsCommit
             | TxnFlaw::AtomicIgnoresRollback
             | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,

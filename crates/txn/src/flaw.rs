@@ -75,6 +75,8 @@ pub enum TxnFlaw {
     AtomicIgnoresEarlierOfBatch,
     /// Writers do not wait for reservations.
     ReservationsIgnored,
+    /// A scan skips a range that was empty, although keys were committed there since.
+    ScanIgnoresRefilledRange,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -103,7 +105,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -135,5 +137,6 @@ impl TxnFlaw {
         Self::AtomicIgnoresRollback,
         Self::AtomicIgnoresEarlierOfBatch,
         Self::ReservationsIgnored,
+        Self::ScanIgnoresRefilledRange,
     ];
 }

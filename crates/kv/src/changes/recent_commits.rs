@@ -1,5 +1,6 @@
 //! Index of the write records that the leaders of this store have recently proposed, by commit
-//! timestamp. It saves change feeds the scan of a region.
+//! timestamp. It saves change feeds the scan of a region, and scans the
+//! [deleted keys](crate::empty_ranges).
 //!
 //! Each led region has a *floor*. Invariant: the key of every write record of the region above the
 //! floor is in the index. These events raise the floor:
@@ -72,12 +73,13 @@ impl RecentCommits {
     }
 
     /// Returns the stored keys of a region's write records in `(after, until]`; `None` if some may
-    /// be missing.
+    /// be missing, or if they are more than `count_max`.
     pub(crate) fn keys(
         &self,
         region: RegionId,
         after: Timestamp,
         until: Timestamp,
+        count_max: usize,
     ) -> Option<Vec<Bytes>> {
         let mut keys = Vec::new();
         let mut from = Bound::Included((region, after.next(), Bytes::new()));
@@ -89,6 +91,9 @@ impl RecentCommits {
             let inside = rest.take_while(|entry| entry.0 == region && entry.1 <= until);
             let step: Vec<_> = inside.take(RECENT_COMMITS_STEP).collect();
             keys.extend(step.iter().map(|entry| entry.2.clone()));
+            if keys.len() > count_max {
+                return None;
+            }
             match step.get(RECENT_COMMITS_STEP - 1) {
                 Some(&last) => from = Bound::Excluded(last.clone()),
                 None => return Some(keys),
@@ -229,7 +234,7 @@ mod tests {
     }
 
     fn count(recent: &RecentCommits, after_ms: u64, until_ms: u64) -> Option<usize> {
-        recent.keys(region(), ms(after_ms), ms(until_ms)).map(|keys| keys.len())
+        recent.keys(region(), ms(after_ms), ms(until_ms), usize::MAX).map(|keys| keys.len())
     }
 
     #[test]

@@ -88,6 +88,7 @@ async fn write_prefix(
     if let (Some(range), Ok(()) | Err(Error::Unknown)) = (range, &written) {
         let manager = executor.concurrency_manager();
         manager.late_imports().on_written(range, versions.commit_ts, manager.max_ts().get());
+        manager.empty_ranges().on_import(manager.max_ts().get());
     }
     written.map(|()| count)
 }

@@ -2,6 +2,7 @@
 
 mod changes;
 mod commit_wait;
+mod empty_ranges;
 mod flashback;
 mod future_ts;
 pub(crate) mod import;
@@ -204,6 +205,7 @@ fn every_write_is_covered_by_a_latch() {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &Default::default(),
+            leader: None,
         };
         let outcome = command.decide(&view).expect("memory");
         assert!(!outcome.batch.is_empty(), "the command writes");

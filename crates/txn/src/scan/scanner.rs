@@ -49,33 +49,44 @@ pub(super) struct Scanner<'a> {
     key: Vec<u8>,
     /// Buffer for returned keys, which share one allocation.
     user_keys: BytesMut,
+    /// Number of keys without a value before the first one that was returned.
+    passed: usize,
+    has_returned: bool,
 }
 
 impl<'a> Scanner<'a> {
+    /// Opens a scanner of the records in `range`, and of the locks in `locks`.
     pub(super) fn open(
         view: &'a dyn EngineSnapshot,
         mode: ScanMode,
         rules: &'a ReadRules,
         range: &KeyRange,
-        reads_locks: bool,
+        locks: Option<&KeyRange>,
     ) -> Result<Self, TxnError> {
-        let open = |cf| Cursor::open(view, cf, range, mode.order);
+        let open = |cf, range| Cursor::open(view, cf, range, mode.order);
         Ok(Self {
             mode,
             rules,
             reader: MvccReader::new(view),
-            locks: reads_locks.then(|| open(Cf::Lock)).transpose()?,
-            records: open(Cf::Write)?,
+            locks: locks.map(|locks| open(Cf::Lock, locks)).transpose()?,
+            records: open(Cf::Write, range)?,
             long_values: LongValues::new(view, range, mode.order, ValueFamily::Value),
             legacy_values: LongValues::new(view, range, mode.order, ValueFamily::Default),
             key: Vec::new(),
             user_keys: BytesMut::new(),
+            passed: 0,
+            has_returned: false,
         })
     }
 
     /// Returns the key that was read last.
     pub(super) fn last_key(&self) -> Option<EncodedKey> {
         (!self.key.is_empty()).then(|| self.encoded())
+    }
+
+    /// Returns the number of keys without a value before the first one that has one.
+    pub(super) fn passed_before_first(&self) -> usize {
+        self.passed
     }
 
     /// Returns the next pair or error.
@@ -87,8 +98,9 @@ impl<'a> Scanner<'a> {
             };
             self.skip_current_key()?;
             match answer {
-                Ok(None) => {}
+                Ok(None) => self.passed += usize::from(!self.has_returned),
                 Ok(Some(value)) => {
+                    self.has_returned = true;
                     let key = self.user_key()?;
                     return Ok(Some(Ok(Pair::Value { key, value, commit_ts: Timestamp::ZERO })));
                 }

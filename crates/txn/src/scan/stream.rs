@@ -68,7 +68,8 @@ impl<'a> ScanStream<'a> {
     }
 
     fn start_at(&mut self, range: KeyRange) -> Result<(), TxnError> {
-        let scanner = Scanner::open(self.view, self.mode, self.rules, &range, self.reads_locks)?;
+        let locks = self.reads_locks.then_some(&range);
+        let scanner = Scanner::open(self.view, self.mode, self.rules, &range, locks)?;
         self.rest = Some((range, scanner));
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::*;
 
 /// Timestamp of the election; the index covers the commits beyond the horizon of other leaders.
 const ELECTED: u64 = 1;
-const COVERED: u64 = ELECTED + (HORIZON_AHEAD_MAX_MS + 1) * Timestamp::PER_MS;
+pub(super) const COVERED: u64 = ELECTED + (HORIZON_AHEAD_MAX_MS + 1) * Timestamp::PER_MS;
 
 pub(super) fn request(after: u64, until: u64) -> ScanChanges {
     ScanChanges {

@@ -197,6 +197,7 @@ impl SimCluster {
                 write_memory_max: config.command_memory_max,
                 read_memory_max: config.command_memory_max,
                 write_rate_min: WRITE_RATE_MIN,
+                skipped_deletes_min: 1,
                 ..kiva_kv::Options::new(seed)
             },
             agent: AgentOptions {
