@@ -17,7 +17,8 @@ mod status;
 use kiva_base::KeyError;
 
 pub use changes::{
-    ChangePage, KeyVersion, RangeChange, RangeChanges, ScanChanges, VersionPosition,
+    ChangePage, FindQuietRanges, KeyVersion, RangeChange, RangeChanges, ScanChanges,
+    VersionPosition,
 };
 pub use extension::{
     AtomicCommit, AtomicOp, ExtensionReply, ExtensionRequest, LockScan, LockedPage, Reserve,

@@ -80,6 +80,13 @@ pub enum Feature {
     TableStats,
     /// Write records that point past lock-only commits to the last change of their key.
     LastChange,
+    /// Messages by which a store confirms its hibernating leaders.
+    RollCalls,
+    /// Settings for zones: `leader-zones`, `isolation-level`, `election-timeout-ms` and
+    /// `snapshot-bytes-per-second`.
+    ZoneSettings,
+    /// Stores that read and write the files of backups.
+    BackupWorkers,
 }
 
 impl Feature {
@@ -101,6 +108,9 @@ impl Feature {
         Self::WideShortValues,
         Self::TableStats,
         Self::LastChange,
+        Self::RollCalls,
+        Self::ZoneSettings,
+        Self::BackupWorkers,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -131,6 +141,9 @@ impl Feature {
             Self::WideShortValues => (5, "wide-short-values"),
             Self::TableStats => (5, "table-stats"),
             Self::LastChange => (5, "last-change"),
+            Self::RollCalls => (5, "roll-calls"),
+            Self::ZoneSettings => (5, "zone-settings"),
+            Self::BackupWorkers => (5, "backup-workers"),
         };
         (ClusterVersion(since), name)
     }

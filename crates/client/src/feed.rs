@@ -16,8 +16,8 @@
 //! # }
 //! ```
 //!
-//! A feed works in rounds. Each takes a timestamp, reads from all regions the versions between the
-//! last resolved timestamp and that one, and sorts them:
+//! A feed works in rounds. Each takes a timestamp, asks the stores which regions have changed since
+//! the last resolved one, reads their versions, and sorts them:
 //!
 //! ```text
 //!   region 1 ─┐ pages by key                     ┌─▶ Commit, Commit, …, Resolved(until)
@@ -127,7 +127,7 @@ impl FeedBuilder {
         Self { buffer_size, ..self }
     }
 
-    /// Starts the feed, after a request to each region of the range.
+    /// Starts the feed, after a request to each store that leads a part of the range.
     pub async fn start(self) -> Result<Feed, FeedError> {
         let reader = FeedReader::start(self).await?;
         let steps = stream::unfold(reader, |mut reader| async move {

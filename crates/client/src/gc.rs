@@ -11,14 +11,15 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use kiva_api::store::{KvReply, KvRequest, ScanLock};
+use futures_util::{StreamExt, stream};
+use kiva_api::store::{FindQuietRanges, KvReply, KvRequest, ScanLock};
 use kiva_base::error::LockKind;
-use kiva_base::{Key, LockInfo, Timestamp};
+use kiva_base::{Key, KeyRange, LockInfo, Timestamp};
 
 use crate::Client;
 use crate::error::TxnReadError;
-use crate::limits::LOCKS_PAGE;
+use crate::limits::{LOCKS_PAGE, SMALL_READS_MAX};
+use crate::region_cache::Route;
 use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
 use crate::resolver::{ResolveResult, resolve_locks};
 
@@ -69,47 +70,65 @@ impl Client {
         Ok(settled.into_values().collect())
     }
 
-    /// Scans all regions for locks from before `limit`, and resolves them page by page.
+    /// Resolves the locks from before `limit`, in all regions whose stores may have some. A region
+    /// that fails does not stop the others, and is tried again after them.
     async fn resolve_all_locks(
         &self,
         limit: Timestamp,
         mut on_page: impl FnMut(ResolveResult),
     ) -> Result<(), TxnReadError> {
+        let (range, until) = (KeyRange::ALL, limit.prev());
+        let request = FindQuietRanges { range, until, after: None, seen_at: Timestamp::MAX };
+        let mut ranges = self.core.busy_ranges(&request).await?.ranges;
+        while !ranges.is_empty() {
+            let count = ranges.len();
+            let scans = ranges.drain(..).map(|range| self.resolve_first_locks(range, until));
+            let mut scans = stream::iter(Vec::from_iter(scans)).buffer_unordered(SMALL_READS_MAX);
+            let mut errors = Vec::new();
+            while let Some((rest, resolved)) = scans.next().await {
+                ranges.extend(rest);
+                errors.extend(resolved.map(&mut on_page).err());
+            }
+            let is_stuck = errors.len() == count;
+            let worst = errors.into_iter().min_by_key(TxnReadError::is_retryable);
+            if let Some(error) = worst.filter(|_| is_stuck) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Resolves one page of the locks of a range in wire form. Also returns what is left of it.
+    async fn resolve_first_locks(
+        &self,
+        range: KeyRange,
+        max_version: Timestamp,
+    ) -> (Option<KeyRange>, Result<ResolveResult, TxnReadError>) {
         let core = &self.core;
-        // Boundary of the next region, and the key to continue at.
-        let mut boundary = Bytes::new();
-        let mut start = Bytes::new();
-        loop {
-            let mut retry = core.retry_state(core.timeout);
-            let command = KvRequest::ScanLock(ScanLock {
-                max_version: limit.prev(),
-                start: Key(start.clone()),
-                end: Key::default(),
-                limit: LOCKS_PAGE as usize,
-            });
+        let mut retry = core.retry_state(core.timeout);
+        let (start, end) = (Key(range.start().clone()), Key(range.end().clone()));
+        let boundary = core.txn.boundary(&start.0);
+        let limit = LOCKS_PAGE as usize;
+        let command = KvRequest::ScanLock(ScanLock { max_version, start, end, limit });
+        let resolving = async {
+            let make = |_: &Route| Ok(Cow::Borrowed(&command));
+            let lookup = RouteLookup::Key(&boundary);
             let (route, reply) = core
-                .send_to_region(
-                    &core.txn,
-                    RouteLookup::Key(&boundary),
-                    |_| Ok(Cow::Borrowed(&command)),
-                    RetryPolicy::Always,
-                    &mut retry,
-                )
+                .send_to_region(&core.txn, lookup, make, RetryPolicy::Always, &mut retry)
                 .await?;
             let locks = match reply {
-                KvReply::ScanLock(Ok(locks)) => locks,
-                KvReply::ScanLock(Err(error)) => return Err(TxnReadError::Refused(error)),
+                KvReply::ScanLock(locks) => locks.map_err(TxnReadError::Refused)?,
                 _ => return Err(unexpected_reply().into()),
             };
-            let next = locks.last().filter(|_| locks.len() >= LOCKS_PAGE as usize);
-            let next = next.map(|last| kiva_base::successor(last.key.as_bytes()));
-            on_page(resolve_locks(core, locks, Timestamp::ZERO, &mut retry).await?);
-            let end = route.region.range.end();
-            match next {
-                Some(next) => (boundary, start) = (core.txn.boundary(&next), next),
-                None if end.is_empty() => return Ok(()),
-                None => (boundary, start) = (end.clone(), Bytes::new()),
-            }
+            let next = match locks.last().filter(|_| locks.len() >= limit) {
+                Some(last) => kiva_base::successor(last.key.as_bytes()),
+                None => core.txn.first_wire(route.region.range.end()),
+            };
+            Ok((next, resolve_locks(core, locks, Timestamp::ZERO, &mut retry).await?))
+        };
+        match resolving.await {
+            Ok((next, result)) => (range.split_at(&next).map(|(_, rest)| rest), Ok(result)),
+            Err(error) => (Some(range), Err(error)),
         }
     }
 

@@ -75,6 +75,7 @@ pub mod large_txn;
 mod atomic_writes;
 mod own_writes;
 mod priority;
+mod quiet_ranges;
 mod read_set;
 mod run;
 mod settle;

@@ -55,6 +55,8 @@ pub const BATCH_IN_FLIGHT_MAX: usize = 4_096;
 
 /// Maximum number of regions that one operation calls in parallel.
 pub const REGION_CONCURRENCY: usize = 16;
+/// The same for requests that mostly return little: scans for locks, and first pages of changes.
+pub(crate) const SMALL_READS_MAX: usize = 256;
 /// Maximum size of keys and values in one batch request, in bytes. Larger requests hold their
 /// latches longer and make larger log entries.
 pub const BATCH_SIZE_MAX: usize = 64 * 1024;
@@ -142,7 +144,9 @@ pub const FEED_PARTS_PER_BUFFER: usize = 8;
 pub const FEED_LAG: Duration = Duration::from_millis(50);
 /// Minimum pause between two rounds of a feed that has caught up.
 pub const FEED_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Pause for each region of a feed, which limits the requests for a wide range.
+/// Number of quiet regions that cost a feed as much as one request.
+pub(crate) const QUIET_REGIONS_PER_REQUEST: usize = 256;
+/// Pause for each request of a round, which limits the load of a feed with many busy regions.
 pub const FEED_PAUSE_PER_REGION: Duration = Duration::from_millis(2);
 /// Maximum pause, which limits the delay of changes in a wide range.
 pub const FEED_PAUSE_MAX: Duration = Duration::from_secs(1);

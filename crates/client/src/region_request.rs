@@ -282,7 +282,7 @@ impl ClientCore {
     }
 
     /// Marks a store as unreachable and drops its address, which may have changed.
-    fn mark_unreachable(&self, store: &Arc<StoreInfo>) {
+    pub(crate) fn mark_unreachable(&self, store: &Arc<StoreInfo>) {
         self.regions.invalidate_store(store);
         self.regions.mark_unreachable(store.id, self.clock.now() + UNREACHABLE_FOR);
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::clock::BoxFuture;
 use kiva_base::codec::DecodeError;
-use kiva_base::{Epoch, Peer, RegionError, RegionId, StoreId, Timestamp};
+use kiva_base::{Epoch, Peer, RangeSet, RegionError, RegionId, StoreId, Timestamp};
 
 use kiva_base::api_version::ApiVersion;
 
@@ -95,6 +95,17 @@ pub trait StorePort: Send + Sync {
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<store::KeyResult<store::ChangePage>, CallError>> {
         Box::pin(std::future::ready(Err(CallError::Unserved("ScanChanges"))))
+    }
+
+    /// Returns the encoded ranges that need no scan for changes or locks, like [`StorePort::send`].
+    /// Purely an optimisation.
+    fn find_quiet_ranges(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _request: &store::FindQuietRanges,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<RangeSet, CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved("FindQuietRanges"))))
     }
 
     /// Executes a step of a raw snapshot, like [`StorePort::send`]. Optional, because stores of

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
-use kiva_api::store::{ExtensionReply, ExtensionRequest};
+use kiva_api::store::{ExtensionReply, ExtensionRequest, FindQuietRanges};
 use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Moment, RegionId, Timestamp};
+use kiva_base::{Clock, Moment, RangeSet, RegionId, Timestamp};
 use kiva_net::Dialer;
 use tokio::runtime::Handle;
 
@@ -120,6 +120,16 @@ impl StorePort for StoresWithin {
     ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
         let _entered = self.runtime.enter();
         within(Some(&self.runtime), self.stores.scan_changes(store, context, request, timeout))
+    }
+
+    fn find_quiet_ranges(
+        &self,
+        store: &Arc<StoreInfo>,
+        request: &FindQuietRanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RangeSet, CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.find_quiet_ranges(store, request, timeout))
     }
 
     fn raw_snapshot(

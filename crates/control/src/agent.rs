@@ -22,7 +22,7 @@ use kiva_raftstore::snapshot::SnapshotDir;
 use kiva_scheduler::Store;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 
-use crate::limits::{SAFE_POINT_POLL_INTERVAL, STORE_HEARTBEAT_INTERVAL};
+use crate::limits::{IDLE_SAFE_TS_INTERVAL, SAFE_POINT_POLL_INTERVAL, STORE_HEARTBEAT_INTERVAL};
 use crate::port::{ClientFactory, SchedulerCalls};
 use crate::report_queue::ReportQueue;
 
@@ -61,6 +61,8 @@ pub struct AgentOptions {
     pub heartbeat_interval: Duration,
     /// Interval at which the GC safe point is fetched.
     pub safe_point_interval: Duration,
+    /// Interval at which the safe timestamps of hibernating regions advance.
+    pub idle_safe_ts_interval: Duration,
     /// Seeded bugs of a test.
     pub flaws: StoreFlaws,
 }
@@ -70,6 +72,7 @@ impl Default for AgentOptions {
         Self {
             heartbeat_interval: STORE_HEARTBEAT_INTERVAL,
             safe_point_interval: SAFE_POINT_POLL_INTERVAL,
+            idle_safe_ts_interval: IDLE_SAFE_TS_INTERVAL,
             flaws: StoreFlaws::NONE,
         }
     }
@@ -85,6 +88,7 @@ impl StoreAgent {
             Box::pin(self.report_node()),
             Box::pin(self.resolve_orphan_locks(connect)),
             Box::pin(self.collect_garbage()),
+            Box::pin(self.advance_idle_safe_ts()),
             Box::pin(self.break_deadlocks()),
             Box::pin(self.remove_abandoned_uploads()),
         ])

@@ -12,8 +12,7 @@
 //! A client that runs its own garbage collection, such as TiDB, registers itself; only it knows how
 //! long old versions are needed, so there are no rounds then.
 //!
-//! The safe point stays once all writes lie below it: a scan for locks wakes every hibernating
-//! region, and there is nothing left to delete.
+//! The safe point stays once all writes lie below it, because there is nothing left to delete.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use kiva_scheduler::Scheduler;
 use kiva_scheduler::gc::progress::GcObstacle;
 use kiva_txn::flaw::{self, TxnFlaw};
 
-use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
+use crate::limits::{GC_INTERVAL, GC_RETRY_INTERVAL, GC_TIMEOUT};
 
 /// Error of a round.
 pub type GcError = Box<dyn std::error::Error + Send + Sync>;
@@ -53,8 +52,9 @@ pub(crate) async fn run_rounds(
     loop {
         // The settings may change at any time.
         let config = scheduler.config();
+        let interval_max = if streak.is_failing { GC_RETRY_INTERVAL } else { GC_INTERVAL.end };
         let is_due = config.collects_garbage()
-            && passed >= (config.gc_life / 4).min(GC_INTERVAL.end)
+            && passed >= (config.gc_life / 4).min(interval_max)
             && scheduler.is_time_settled()
             && scheduler.settings().api_version != ApiVersion::V1Ttl;
         if is_due {

@@ -25,6 +25,9 @@ pub const SAFE_POINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the safe point is only seconds old.
 pub const SAFE_POINT_POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
+/// Interval of the safe timestamps of hibernating regions, the same as that of the others.
+pub const IDLE_SAFE_TS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Interval of searches for orphaned locks; a command that meets one starts a search at once.
 pub const ORPHANS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,9 +55,12 @@ pub const STALE_REPLICA_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// interval and a half.
 pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
 
-/// Shortest and longest interval between rounds of garbage collection. A round scans every region
-/// for locks, which wakes hibernating ones.
+/// Shortest and longest interval between rounds of garbage collection. In a round every store
+/// scans its locks.
 pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(600);
+
+/// Longest pause after a round that has failed. It lets a store restart.
+pub const GC_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one request in such a round. No client waits for it.
 pub const GC_TIMEOUT: Duration = Duration::from_secs(30);

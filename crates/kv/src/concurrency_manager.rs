@@ -197,6 +197,16 @@ impl ConcurrencyManager {
         self.orphans().on_lock_met(lock, now);
     }
 
+    /// Returns the safe timestamp of most led regions, given a fresh one, and the other regions.
+    pub(crate) fn idle_safe_ts(&self, fresh: Timestamp) -> (Timestamp, Vec<RegionId>) {
+        // The order matters, see `safe_ts`.
+        self.max_ts().raise(fresh);
+        let safe_ts = fresh.min(self.in_flight().oldest_start_ts(&KeyRange::ALL).prev());
+        let all = self.leader_regions();
+        let locked = all.iter().filter(|(_, leader)| leader.locks.oldest() <= safe_ts);
+        (safe_ts, locked.map(|(region, _)| *region).collect())
+    }
+
     /// Returns true if a lock limits the safe timestamp of a region.
     pub(crate) fn has_locks(&self) -> bool {
         self.leader_regions().values().any(|leader| leader.locks.known().next().is_some())

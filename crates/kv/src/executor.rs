@@ -16,6 +16,7 @@ mod large_response;
 mod lock;
 mod lock_scan;
 mod pool_read;
+mod quiet_ranges;
 mod raw_snapshot;
 mod reserve;
 mod serializable;

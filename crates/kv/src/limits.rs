@@ -218,6 +218,9 @@ pub(crate) const RECENT_COMMITS_AGE_MS: u64 = 5 * 60 * 1_000;
 /// Memory of an indexed commit in bytes, besides its key: two entries, and their allocations.
 pub(crate) const RECENT_COMMIT_OVERHEAD: usize = 200;
 
+/// Bytes of the bounds of quiet ranges in one response: 100,000 regions with keys of tables.
+pub(crate) const QUIET_RANGES_SIZE_MAX: usize = 8 * 1024 * 1024;
+
 /// Ranges of deleted keys that a store remembers, about one for each queue.
 pub(crate) const EMPTY_RANGES_MAX: usize = 256;
 

@@ -46,7 +46,7 @@
 //! | [`split`], [`transport`] | choice of split keys; port to other stores |
 //! | [`flashback`] | state of a flashback, which rules out splits and merges |
 //! | [`merge`], [`snapshot`], [`digest`] | merge rules; snapshots; comparison of replicas |
-//! | [`read_delegate`], [`safe_ts`] | lease reads and stale reads |
+//! | [`read_delegate`], [`safe_ts`], [`roll_call`] | lease reads; stale reads; idle leaders |
 //! | [`proposal`], [`load`], [`log_gc`] | waiting callers; load of a region; log truncation |
 //! | `log_fetch` | reads of the log that would block a loop |
 //! | [`timings`] | durations of log writes and of applying |
@@ -105,6 +105,7 @@ pub mod read_delegate;
 pub mod recovery;
 mod region_ranges;
 mod registry;
+pub mod roll_call;
 pub mod router;
 pub mod runtime;
 mod safe_ts;

@@ -276,6 +276,9 @@ fn size_of(message: &StoreMsg) -> usize {
         StoreMsg::Envelope(Envelope { content: Content::SafeTs(safe), .. }) => {
             mem::size_of_val(&safe[..])
         }
+        StoreMsg::Envelope(envelope @ Envelope { content: Content::RollCall(_), .. }) => {
+            crate::wire::size_estimate(envelope)
+        }
         StoreMsg::Envelope(_) | StoreMsg::ReadIndex(..) => 0,
         // Internal messages, bounded by the work in progress.
         _ => return 0,

@@ -80,6 +80,8 @@ pub enum StoreMsg {
     Placement(PlacementCommand),
     /// A timestamp that the scheduler has allocated after this moment.
     Timestamp(Moment, Timestamp),
+    /// Envelopes that belong to no peer, to be sent.
+    Send(Vec<Envelope>),
     /// Requests the status of a peer.
     Inspect(RegionId, oneshot::Sender<PeerStatus>),
 }

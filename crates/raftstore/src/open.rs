@@ -108,6 +108,7 @@ pub fn open(
     let regions = RegionRegistry::with_gc_watermark(GcWatermark::new(meta::load_gc_watermark(
         &*engine.snapshot(),
     )?));
+    regions.roll_calls.seed(options.seed ^ now.elapsed().as_nanos() as u64);
     let mailboxes: Arc<[Mailbox]> = (0..loop_count.max(1)).map(|_| Mailbox::new()).collect();
     let mut loops: Vec<_> = mailboxes
         .iter()

@@ -73,6 +73,8 @@ pub struct ReadDelegate {
     accesses: AccessCounter,
     /// True while the peer hibernates.
     is_hibernating: AtomicBool,
+    /// Generation of the data when it last began to.
+    idle_generation: AtomicU32,
 }
 
 impl ReadDelegate {
@@ -86,6 +88,7 @@ impl ReadDelegate {
             views: AtomicU32::new(0),
             accesses: AccessCounter::default(),
             is_hibernating: AtomicBool::new(false),
+            idle_generation: AtomicU32::new(0),
         }
     }
 
@@ -100,6 +103,13 @@ impl ReadDelegate {
         let end = self.lease_end.load(Ordering::SeqCst);
         let is_running = now < Moment::after_start(Duration::from_nanos(end));
         is_running && info.is_serving && Arc::ptr_eq(info, &self.info.read().ignore_poison())
+    }
+
+    /// Returns true if `info` is still the published state, and the replica still has the data
+    /// with which it began to hibernate.
+    pub(crate) fn is_current(&self, info: &Arc<PeerInfo>) -> bool {
+        Arc::ptr_eq(info, &self.info.read().ignore_poison())
+            && self.data_generation() == self.idle_generation.load(Ordering::SeqCst)
     }
 
     /// Counts a view taken under the lease.
@@ -117,12 +127,15 @@ impl ReadDelegate {
         &self.accesses
     }
 
-    /// Returns true while the peer hibernates. Its safe timestamp does not advance then.
+    /// Returns true while the peer hibernates. Only roll calls advance its safe timestamp then.
     pub fn is_hibernating(&self) -> bool {
         self.is_hibernating.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_hibernating(&self, is_hibernating: bool) {
+        if is_hibernating {
+            self.idle_generation.store(self.data_generation(), Ordering::SeqCst);
+        }
         self.is_hibernating.store(is_hibernating, Ordering::Relaxed);
     }
 

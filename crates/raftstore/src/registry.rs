@@ -13,6 +13,7 @@ use crate::gc_watermark::GcWatermark;
 use crate::limits::REGION_HINTS_MAX;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
+use crate::roll_call::RollCalls;
 use crate::sync::RwLock;
 use crate::timings::ReplicaTimings;
 
@@ -31,6 +32,8 @@ pub struct RegionRegistry {
     pub(crate) apply_delay: Arc<SlowStoreDetector>,
     /// Durations of log writes and of applying.
     pub(crate) timings: Arc<ReplicaTimings>,
+    /// Hibernating peers.
+    pub(crate) roll_calls: Arc<RollCalls>,
 }
 
 impl RegionRegistry {
@@ -50,6 +53,14 @@ impl RegionRegistry {
         let mut all: Vec<_> = delegates.values().map(|delegate| delegate.info()).collect();
         all.sort_unstable_by_key(|info| info.region.id);
         all
+    }
+
+    /// Returns the leaders that serve keys of a range, in no order.
+    pub(crate) fn serving(&self, range: &KeyRange) -> Vec<(Arc<ReadDelegate>, Arc<PeerInfo>)> {
+        let delegates = self.ranges.owners_of(range).into_iter().filter_map(|it| self.get(it));
+        let peers = delegates.map(|delegate| (delegate.clone(), delegate.info()));
+        let serves = |info: &PeerInfo| info.is_serving && info.merges_into.is_none();
+        peers.filter(|(_, info)| serves(info) && info.region.range.overlaps(range)).collect()
     }
 
     /// Returns the regions whose leader is local and holds a lease at `now`, in no order.

@@ -3,6 +3,8 @@
 //! [`Router::replica`] finds a region and checks the request context, [`Replica::read_view`]
 //! returns a snapshot to read from or to decide on, and [`Replica::propose`] replicates a write.
 
+mod idle;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -28,6 +30,7 @@ use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::recovery::{Rebuild, ReplicaState, last_entry};
 use crate::registry::RegionRegistry;
 use crate::timings::ReplicaTimings;
+pub use idle::LeadersView;
 
 /// Routing information of a client request, unchecked. Zero means absent.
 #[derive(Clone, Copy, Debug)]
@@ -459,13 +462,17 @@ impl Replica {
     }
 
     fn check_safe_ts(&self, ts: Timestamp) -> Result<(), RegionError> {
-        let safe_ts = self.delegate.safe_ts();
+        let mut safe_ts = self.delegate.safe_ts();
         let PeerInfo { region, peer, .. } = &*self.info;
         if ts <= safe_ts {
             return Ok(());
         }
         if self.delegate.is_hibernating() {
-            // Safe timestamps of hibernating regions are not updated.
+            safe_ts = safe_ts.max(self.shared.idle_safe_ts(&self.delegate, &self.info));
+            if ts <= safe_ts {
+                return Ok(());
+            }
+            // Roll calls may have stopped to reach the region, or its locks need a new scan.
             self.shared.wake(region.id)?;
         }
         Err(RegionError::DataIsNotReady { region: region.id, peer: peer.id, safe_ts })

@@ -337,6 +337,9 @@ impl StoreLoop {
             }
             StoreMsg::Placement(command) => self.on_placement_command(command),
             StoreMsg::Timestamp(requested_at, ts) => self.on_timestamp(requested_at, ts),
+            StoreMsg::Send(envelopes) => {
+                self.out.envelopes.extend(envelopes.into_iter().map(|it| (it.to.store, it)));
+            }
             StoreMsg::Inspect(region, reply) => {
                 if let Some(peer) = self.peers.get(&region) {
                     let _ = reply.send(peer.status());
@@ -492,6 +495,10 @@ impl StoreLoop {
             }
             Content::StoreAlive => {
                 self.on_alive(from.store);
+                return None;
+            }
+            Content::RollCall(message) => {
+                self.on_roll_call(from.store, message);
                 return None;
             }
         };

@@ -10,11 +10,12 @@
 
 use std::sync::Arc;
 
-use kiva_base::{Epoch, KeyRange, Peer, Region, RegionId, StoreId};
+use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, StoreId};
 use kiva_raft::{Body, EntryId, Index, Message, Term};
 
 use crate::consistency_check::ConsistencyMsg;
 use crate::meta::{decode_region, load_gc_watermark};
+use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
 use crate::snapshot::{SnapshotId, SnapshotMeta};
 
@@ -40,6 +41,14 @@ impl Envelope {
     /// Creates an envelope without a range.
     pub fn new(region: RegionId, from: Peer, to: Peer, epoch: Epoch, content: Content) -> Self {
         Self { region, from, to, epoch, range: None, content }
+    }
+
+    /// Creates the envelope of a roll call, with placeholders for region and peers.
+    pub(crate) fn of_roll_call(from: StoreId, to: StoreId, message: RollCallMsg) -> Self {
+        let id = PeerId::new(1).expect("not zero");
+        let [from, to] = [from, to].map(|store| Peer { id, store, role: PeerRole::Voter });
+        let region = RegionId::new(1).expect("not zero");
+        Self::new(region, from, to, Epoch::FIRST, Content::RollCall(Box::new(message)))
     }
 }
 
@@ -69,6 +78,8 @@ pub enum Content {
     /// Store-level heartbeat of a loop that shares hibernating regions with the receiver; the
     /// envelope names the first.
     StoreAlive,
+    /// Part of a [roll call](crate::roll_call). Of the envelope only the stores count.
+    RollCall(Box<RollCallMsg>),
 }
 
 /// Class of messages between two stores. Each has its own queue and connection, and keeps its
@@ -99,7 +110,7 @@ impl Content {
             Self::SafeTs(_) => Lane::Bulk,
             // These two take the place of heartbeats.
             Self::Hibernate { .. } | Self::StoreAlive => Lane::Control,
-            Self::Removed | Self::Compare(_) | Self::Merge(_) => Lane::Control,
+            Self::Removed | Self::Compare(_) | Self::Merge(_) | Self::RollCall(_) => Lane::Control,
         }
     }
 
@@ -116,6 +127,7 @@ impl Content {
             Self::Merge(MergeMsg::Refused) => "MergeRefused",
             Self::Hibernate { .. } => "Hibernate",
             Self::StoreAlive => "StoreAlive",
+            Self::RollCall(_) => "RollCall",
         }
     }
 }

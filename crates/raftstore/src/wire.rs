@@ -20,6 +20,7 @@ use kiva_raftlog::codec::{self, Input, PayloadKind};
 
 use crate::consistency_check::ConsistencyMsg;
 use crate::meta::{FieldReader, decode_named, encode_named};
+use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
 use crate::transport::{Content, Envelope, MergeMsg};
 
@@ -103,6 +104,7 @@ pub fn size_estimate(envelope: &Envelope) -> usize {
         Content::Raft(message) => message,
         Content::Removed | Content::Hibernate { .. } | Content::StoreAlive => return ENVELOPE_SIZE,
         Content::SafeTs(safe) => return ENVELOPE_SIZE + safe.len() * SAFE_TS_SIZE,
+        Content::RollCall(message) => return ENVELOPE_SIZE + message.regions() * SAFE_TS_SIZE,
         Content::Merge(MergeMsg::Request { source, .. }) => {
             return ENVELOPE_SIZE * (1 + source.peers.len()) + range + bounds(&source.range);
         }
@@ -167,6 +169,10 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
     match content {
         Content::Removed => out.push(REMOVED),
         Content::StoreAlive => out.push(ALIVE),
+        Content::RollCall(message) => {
+            out.push(ROLL_CALL);
+            message.encode(out);
+        }
         Content::Hibernate { term, last } => {
             out.push(HIBERNATE);
             encode_varint(term.0, out);
@@ -284,6 +290,7 @@ const HIBERNATE: u8 = 21;
 const ALIVE: u8 = 22;
 const DIGEST: u8 = 23;
 const DIVERGENT: u8 = 24;
+const ROLL_CALL: u8 = 25;
 
 /// Size of one region in a safe-timestamp message, in bytes: current timestamps take nine.
 const SAFE_TS_SIZE: usize = 16;
@@ -387,6 +394,7 @@ fn decode_content(input: &mut Input, (from, to): (u64, u64)) -> Result<Content, 
             let term = Term(input.varint()?);
             return Ok(Content::Hibernate { term, last: codec::decode_entry_id(input)? });
         }
+        ROLL_CALL => return Ok(Content::RollCall(Box::new(RollCallMsg::decode(input)?))),
         SAFE_TS => return decode_safe_ts(input),
         MERGE => return decode_merge(input).map(Content::Merge),
         _ => {}

@@ -29,6 +29,20 @@ pub struct ScanChanges {
     pub with_old_values: bool,
 }
 
+/// Request to a store for the parts of a range that it leads, and that have no locks up to `until`.
+/// It is a read at `until` in all of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FindQuietRanges {
+    /// Range of keys.
+    pub range: KeyRange,
+    /// Timestamp of the read.
+    pub until: Timestamp,
+    /// If set, [`ScanChanges`] from here on must find nothing, and locks count only as they do there.
+    pub after: Option<Timestamp>,
+    /// As in [`ScanChanges::seen_at`].
+    pub seen_at: Timestamp,
+}
+
 /// Position among versions, which are sorted by key and then from newest to oldest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionPosition {

@@ -1,16 +1,19 @@
 //! Reads of committed changes.
 
 use kiva_base::codec::DecodeError;
-use kiva_base::{Key, KeyError, KeyRange, Timestamp};
+use kiva_base::{Key, KeyError, KeyRange, RangeSet, Timestamp};
 use kiva_proto::errorpb;
 use kiva_proto::kivapb::{
-    ChangePosition, CommittedVersion, RangeJournalEntry, ScanChangesRequest, ScanChangesResponse,
+    ChangePosition, CommittedVersion, QuietRangesRequest, QuietRangesResponse, RangeJournalEntry,
+    ScanChangesRequest, ScanChangesResponse,
 };
 use kiva_proto::kvrpcpb::Context;
 
 use super::error::{decode_key_error, decode_lock, encode_key_error, encode_lock};
 use super::response::{ReplyMessage, StoreResponse};
-use crate::store::{ChangePage, KeyResult, KeyVersion, RangeChange, ScanChanges, VersionPosition};
+use crate::store::{
+    ChangePage, FindQuietRanges, KeyResult, KeyVersion, RangeChange, ScanChanges, VersionPosition,
+};
 
 impl RangeChange {
     /// Encodes the change.
@@ -63,6 +66,44 @@ impl ScanChanges {
             page_size: usize::try_from(request.page_size).unwrap_or(usize::MAX),
             with_old_values: request.with_old_values,
         }
+    }
+}
+
+impl FindQuietRanges {
+    /// Encodes the request to a store of this cluster.
+    pub fn encode(&self, cluster_id: u64) -> QuietRangesRequest {
+        QuietRangesRequest {
+            cluster_id,
+            start_key: self.range.start().clone(),
+            end_key: self.range.end().clone(),
+            until_ts: self.until.0,
+            after_ts: self.after.map(|ts| ts.0),
+            seen_ts: self.seen_at.0,
+        }
+    }
+
+    /// Decodes the request. A range that ends before it begins is empty.
+    pub fn decode(request: QuietRangesRequest) -> Self {
+        Self {
+            range: KeyRange::new(request.start_key, request.end_key).unwrap_or(KeyRange::EMPTY),
+            until: Timestamp(request.until_ts),
+            after: request.after_ts.map(Timestamp),
+            seen_at: Timestamp(request.seen_ts),
+        }
+    }
+
+    /// Encodes the reply.
+    pub fn encode_reply(quiet: &RangeSet) -> QuietRangesResponse {
+        let bounds = quiet.ranges().iter().map(|it| (it.start().clone(), it.end().clone()));
+        let (start_keys, end_keys) = bounds.unzip();
+        QuietRangesResponse { start_keys, end_keys }
+    }
+
+    /// Decodes the reply.
+    pub fn decode_reply(response: QuietRangesResponse) -> Result<RangeSet, DecodeError> {
+        let bounds = response.start_keys.into_iter().zip(response.end_keys);
+        let quiet = bounds.map(|(start, end)| KeyRange::new(start, end)).collect::<Option<_>>();
+        quiet.ok_or(DecodeError::Malformed("a quiet range"))
     }
 }
 

@@ -101,19 +101,6 @@ pub(super) fn first_request(core: &ClientCore, range: &KeyRange) -> Option<ScanC
     })
 }
 
-/// Splits a request into one for its first region, as far as that is known, and one for the rest.
-pub(super) async fn split_first_region(
-    core: &ClientCore,
-    request: &ScanChanges,
-) -> Result<(ScanChanges, Option<ScanChanges>), TxnReadError> {
-    let boundary = core.txn.boundary(&request.start.key.0);
-    let route =
-        core.route(RouteLookup::Key(&boundary), &mut core.retry_state(core.timeout)).await?;
-    let rest = past_region(core, request, &route);
-    let end = rest.as_ref().map_or(&request.end, |rest| &rest.start.key).clone();
-    Ok((ScanChanges { end, ..request.clone() }, rest))
-}
-
 /// Reads one page, after resolving its locks. Returns its versions with user keys, and the request
 /// for the next page unless the range is finished.
 pub(super) async fn read_page(

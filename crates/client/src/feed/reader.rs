@@ -117,7 +117,8 @@ impl FeedReader {
                 let pause = if until < *began {
                     Duration::ZERO
                 } else {
-                    (FEED_PAUSE_PER_REGION * round.regions).max(FEED_PAUSE_MIN)
+                    let cost = u32::try_from(round.cost).unwrap_or(u32::MAX);
+                    (FEED_PAUSE_PER_REGION * cost).max(FEED_PAUSE_MIN)
                 };
                 events = round.buffer.take_commits(part_size);
                 self.seen_at = *began;

@@ -1,55 +1,71 @@
 //! Reading of one interval from all regions of a feed. Each step leaves a consistent state, also
 //! when it fails, so that it can be repeated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kiva_api::store::ScanChanges;
-use kiva_base::Timestamp;
+use kiva_api::store::{FindQuietRanges, KeyVersion, ScanChanges, VersionPosition};
+use kiva_base::{Key, KeyRange, Timestamp};
 
 use super::FeedEvent;
 use super::buffer::{ReorderBuffer, TxnAssembler, detached};
-use super::pages::{read_page, split_first_region};
+use super::pages::read_page;
 use crate::error::TxnReadError;
-use crate::limits::REGION_CONCURRENCY;
+use crate::limits::{QUIET_REGIONS_PER_REQUEST, REGION_CONCURRENCY, SMALL_READS_MAX};
+use crate::quiet_ranges::BusyRanges;
 use crate::region_request::ClientCore;
 
-/// Round that reads several regions at a time into a buffer.
+/// Round that reads the regions with changes into a buffer, many at a time.
 pub(super) struct FeedRound {
+    /// Request for the whole range, until its quiet parts are known.
+    whole: Option<ScanChanges>,
     /// Requests for the next page of each region in progress.
     started: Vec<ScanChanges>,
-    /// Request for the keys behind them.
-    rest: Option<ScanChanges>,
-    /// Number of regions begun.
-    pub(super) regions: u32,
+    /// Requests for the regions behind them.
+    waiting: VecDeque<ScanChanges>,
+    /// Load of the round on the stores, in requests.
+    pub(super) cost: usize,
     pub(super) buffer: ReorderBuffer,
 }
 
 impl FeedRound {
-    pub(super) fn new(request: Option<ScanChanges>, buffer: ReorderBuffer) -> Self {
-        Self { started: Vec::new(), rest: request, regions: 0, buffer }
+    pub(super) fn new(whole: Option<ScanChanges>, buffer: ReorderBuffer) -> Self {
+        Self { whole, started: Vec::new(), waiting: VecDeque::new(), cost: 0, buffer }
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.started.is_empty() && self.rest.is_none()
+        self.whole.is_none() && self.started.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Asks the stores for the regions that may have changes, and queues their requests.
+    async fn plan(&mut self, core: &ClientCore) -> Result<(), TxnReadError> {
+        let Some(whole) = &self.whole else { return Ok(()) };
+        let ScanChanges { start, end, after, until, seen_at, .. } = whole.clone();
+        let range = KeyRange::new(start.key.0, end.0).unwrap_or(KeyRange::EMPTY);
+        let request = FindQuietRanges { range, until, after: Some(after), seen_at };
+        let BusyRanges { ranges, regions } = core.busy_ranges(&request).await?;
+        self.cost = ranges.len() + regions / QUIET_REGIONS_PER_REQUEST;
+        self.waiting.extend(ranges.iter().map(|range| ScanChanges {
+            start: VersionPosition::first_of(Key(range.start().clone())),
+            end: Key(range.end().clone()),
+            ..whole.clone()
+        }));
+        self.whole = None;
+        Ok(())
     }
 
     /// Reads one page of each of the next regions.
     pub(super) async fn step(&mut self, core: &Arc<ClientCore>) -> Result<(), TxnReadError> {
-        while self.started.len() < REGION_CONCURRENCY
-            && let Some(request) = &self.rest
-        {
-            let (first, rest) = split_first_region(core, request).await?;
-            self.started.push(first);
-            self.rest = rest;
-            self.regions = self.regions.saturating_add(1);
-        }
+        self.plan(core).await?;
+        let added = self.waiting.len().min(SMALL_READS_MAX - self.started.len());
+        self.started.extend(self.waiting.drain(..added));
+        // The pages in flight share the same memory, however many they are.
+        let shares = self.started.len().div_ceil(REGION_CONCURRENCY);
         let until = self.buffer.until();
-        for request in &mut self.started {
-            request.until = until;
-        }
-        let pages = join_all(self.started.iter().map(|request| read_page(core, request))).await;
+        let pages =
+            join_all(self.started.iter().map(|request| read_part(core, request, until, shares)));
+        let pages = pages.await;
         let mut errors = Vec::new();
         for (request, page) in std::mem::take(&mut self.started).into_iter().zip(pages) {
             match page {
@@ -67,6 +83,19 @@ impl FeedRound {
         }
         errors.into_iter().min_by_key(TxnReadError::is_retryable).map_or(Ok(()), Err)
     }
+}
+
+/// Reads a page that ends at `until`, with this share of the request's size.
+async fn read_part(
+    core: &Arc<ClientCore>,
+    request: &ScanChanges,
+    until: Timestamp,
+    shares: usize,
+) -> Result<(Vec<KeyVersion>, Option<ScanChanges>), TxnReadError> {
+    let page_size = request.page_size;
+    let part = ScanChanges { until, page_size: page_size / shares, ..request.clone() };
+    let (versions, rest) = read_page(core, &part).await?;
+    Ok((versions, rest.map(|rest| ScanChanges { page_size, ..rest })))
 }
 
 /// Round for one commit timestamp whose versions exceed the buffer. Within a transaction key order

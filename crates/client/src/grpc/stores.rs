@@ -6,11 +6,12 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use kiva_api::store::{
-    BroadcastStatus, ChangePage, ExtensionReply, ExtensionRequest, KeyResult, KvReply, KvRequest,
-    LargeTxnStatus, RawSnapshotCall, RawSnapshotReply, ScanChanges, SerializablePrewrite,
+    BroadcastStatus, ChangePage, ExtensionReply, ExtensionRequest, FindQuietRanges, KeyResult,
+    KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply, ScanChanges,
+    SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, IgnorePoison, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, RangeSet, RegionId, StoreId, Timestamp};
 use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::kivapb::DigestRequest;
 use kiva_proto::kivapb::changes_client::ChangesClient;
@@ -270,6 +271,27 @@ impl StorePort for GrpcStores {
                 answer.map_err(|status| call_error(&status, "ScanChanges"))
             };
             Ok(decode_response(connection.in_time(0, timeout, called).await?.into_inner())?)
+        })
+    }
+
+    fn find_quiet_ranges(
+        &self,
+        store: &Arc<StoreInfo>,
+        request: &FindQuietRanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RangeSet, CallError>> {
+        let request = request.encode(self.cluster.get().copied().unwrap_or_default());
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            let mut client = ChangesClient::new(connection.channel.clone())
+                .max_decoding_message_size(MESSAGE_SIZE_MAX);
+            let called = async {
+                let answer = client.find_quiet_ranges(request).await;
+                answer.map_err(|status| call_error(&status, "FindQuietRanges"))
+            };
+            let answer = connection.in_time(0, timeout, called).await?;
+            Ok(FindQuietRanges::decode_reply(answer.into_inner())?)
         })
     }
 

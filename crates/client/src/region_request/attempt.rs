@@ -16,7 +16,7 @@ use std::sync::Arc;
 use kiva_api::store::{
     CommitMode, ExtensionReply, ExtensionRequest, KvReply, KvRequest, SerializablePrewrite,
 };
-use kiva_base::{Moment, Peer, RegionError};
+use kiva_base::{Moment, Peer, RegionError, StoreId};
 use tracing::Instrument;
 use tracing::field::Empty;
 
@@ -56,7 +56,7 @@ impl ClientCore {
         if retry.read_from != ReadFrom::Leader
             && command.is_read()
             && let Some(peer) = self.pick_replica(route)
-            && let Some(store) = self.store_of(peer, retry).await
+            && let Some(store) = self.store_if_known(peer.store, retry).await
         {
             let context = Context { peer, read_from: retry.read_from, ..context.clone() };
             let error = match self.call_store(&store, &context, command, retry).await {
@@ -160,13 +160,16 @@ impl ClientCore {
         peers.get(self.jitter.index_below(peers.len())).copied().copied()
     }
 
-    /// Returns the store of a replica. Asks the scheduler only once, because the leader can answer
-    /// as well.
-    async fn store_of(&self, peer: Peer, retry: &RetryState) -> Option<Arc<StoreInfo>> {
-        if let Some(store) = self.regions.store(peer.store) {
+    /// Returns a store. Asks the scheduler only once, for callers that can do without.
+    pub(crate) async fn store_if_known(
+        &self,
+        id: StoreId,
+        retry: &RetryState,
+    ) -> Option<Arc<StoreInfo>> {
+        if let Some(store) = self.regions.store(id) {
             return Some(store);
         }
-        let found = self.with_deadline(self.scheduler.store(peer.store), retry).await;
+        let found = self.with_deadline(self.scheduler.store(id), retry).await;
         Some(self.regions.insert_store(found?.ok()??))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
-use kiva_base::{Moment, Peer, Region};
+use kiva_base::{Feature, Moment, Peer, Region};
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{PlacementCommand, SplitIdRequest};
@@ -47,6 +47,19 @@ impl StoreAgent {
                 }
                 // The store loops ask again; heartbeats go on meanwhile.
                 Err(error) => tracing::debug!(%error, "no timestamp"),
+            }
+        }
+    }
+
+    /// Advances the safe timestamps of hibernating regions, for which no store loop asks.
+    pub(super) async fn advance_idle_safe_ts(&self) {
+        loop {
+            self.clock().sleep(self.options.idle_safe_ts_interval).await;
+            if self.executor.router().has_hibernating_leaders()
+                && self.executor.cluster_version().allows(Feature::RollCalls)
+                && let Ok(fresh) = self.scheduler.timestamp().await
+            {
+                self.executor.advance_idle_safe_ts(fresh).await;
             }
         }
     }

@@ -5,13 +5,15 @@
 //! `store/hibernate.rs`. Any request or message wakes a hibernating peer, and its next messages
 //! wake the others. A hibernating leader has no lease, so the first read confirms its leadership.
 
-use kiva_base::{Moment, Peer, StoreId};
+use kiva_base::{Moment, Peer, PeerRole, StoreId, Timestamp};
 use kiva_raft::{Body, EntryId, Index, Message, ProgressStatus, RoleName, Round, Term};
 
 use super::{PeerFsm, PeerPhase};
 use crate::limits::{ELECTION_PENDING_TICKS, HIBERNATE_CHECK_TICKS, UNUSED_LEADER_HIBERNATE_TICKS};
 use crate::message::Outbox;
 use crate::options::Options;
+use crate::roll_call::{HibernatingPeer, HibernatingRole};
+use crate::safe_ts::SafeTs;
 use crate::transport::{Content, Envelope};
 
 /// Time since the last activity in a region.
@@ -122,6 +124,31 @@ impl PeerFsm {
             );
         };
         Some(self.peer_by_node_id(leader).map(|leader| leader.store).into_iter().collect())
+    }
+
+    /// Describes a peer that has begun to hibernate and to watch these stores. `None` in a joint
+    /// configuration, where one majority would not do.
+    pub(crate) fn for_roll_calls(&self, watches: &[StoreId]) -> Option<HibernatingPeer> {
+        let record = self.record.as_ref().filter(|record| !record.membership.is_joint())?;
+        let last = Some(self.hot.state.applied).filter(|last| last.term == self.node.term())?;
+        let is_voter = |peer: &Peer| peer.role == PeerRole::Voter;
+        let role = if self.node.is_leader() {
+            let votes = |store| record.region.peer_on(store).as_ref().is_some_and(is_voter);
+            let voters = record.region.peers.iter().filter(|peer| is_voter(peer)).count();
+            HibernatingRole::Leader {
+                followers: watches.iter().map(|store| (*store, votes(*store))).collect(),
+                needed: voters / 2 + usize::from(!votes(self.peer.store)),
+            }
+        } else {
+            HibernatingRole::Follower(*watches.first()?)
+        };
+        Some(HibernatingPeer { region: self.region, last, role })
+    }
+
+    /// Takes over the safe timestamp that roll calls have given the peer while it hibernated.
+    pub(crate) fn keep_safe_ts(&mut self, ts: Timestamp) {
+        let (version, index) = (self.epoch().version, self.hot.state.applied.index);
+        self.on_safe_ts(SafeTs { region: self.region, version, index, ts });
     }
 
     /// Returns true if `last` is the last applied entry.

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kiva_base::{Moment, RegionId, StoreId};
+use kiva_base::{Moment, RegionId, StoreId, Timestamp};
 use kiva_raft::{Body, EntryId, Index, Message, Round, Term};
 
 use super::StoreLoop;
@@ -32,6 +32,7 @@ use crate::limits::{CONCURRENT_ELECTIONS_MAX, DISK_STALL_MIN, WINDOW_BYTES_MAX};
 use crate::message::StoreMsg;
 use crate::meta::node_id;
 use crate::peer::PeerFsm;
+use crate::roll_call::RollCallMsg;
 use crate::transport::{Content, Envelope};
 
 /// Awake and hibernating peers of a loop, and the events that wake the latter.
@@ -126,7 +127,7 @@ impl Hibernation {
 impl StoreLoop {
     /// Adds a new peer, awake.
     pub(super) fn add_awake(&mut self, region: RegionId) {
-        self.hibernation.forget(region);
+        self.end_rest(region);
         self.mark_awake(region);
     }
 
@@ -266,6 +267,9 @@ impl StoreLoop {
     fn begin_rest(&mut self, region: RegionId, watches: Vec<StoreId>) {
         if let Some(peer) = self.peers.get_mut(&region) {
             peer.set_awake(false);
+            if let Some(peer) = peer.for_roll_calls(&watches) {
+                self.regions.roll_calls.add(peer);
+            }
         }
         let wake_order = self.wake_order(region);
         let hibernation = &mut self.hibernation;
@@ -279,6 +283,20 @@ impl StoreLoop {
             .hibernating
             .insert(region, HibernatingRegion { since, wake_order, confirmed: since, watches });
         self.schedule_check(region);
+    }
+
+    /// Ends the hibernation of a region. Returns it with the safe timestamp that it has reached.
+    fn end_rest(&mut self, region: RegionId) -> Option<(HibernatingRegion, Timestamp)> {
+        let hibernated = self.hibernation.forget(region)?;
+        let safe_ts = self.regions.roll_calls.remove(region, &hibernated.watches);
+        Some((hibernated, safe_ts))
+    }
+
+    /// Handles a message of a roll call, which concerns the peers of all loops.
+    pub(super) fn on_roll_call(&mut self, from: StoreId, message: &RollCallMsg) {
+        if let Some(reply) = self.regions.roll_calls.on_message(from, message) {
+            self.out.envelopes.push((from, Envelope::of_roll_call(self.id, from, reply)));
+        }
     }
 
     /// Spreads the checks of regions that hibernated together.
@@ -296,7 +314,7 @@ impl StoreLoop {
     pub(super) fn remove(&mut self, region: RegionId) {
         self.peers.remove(region);
         self.hibernation.awake.remove(&region);
-        self.hibernation.forget(region);
+        self.end_rest(region);
     }
 
     /// Returns true if an event has woken a hibernating peer.
@@ -310,17 +328,18 @@ impl StoreLoop {
         if self.hibernation.awake.len() == self.peers.len() {
             return;
         }
-        let peer = self.peers.get_mut(&region).filter(|peer| !peer.is_awake());
-        let Some(peer) = peer else { return };
+        if self.peers.get(&region).is_none_or(PeerFsm::is_awake) {
+            return;
+        }
+        let rest = self.end_rest(region);
+        let Some(peer) = self.peers.get_mut(&region) else { return };
         let ticks = self.hibernation.ticks;
-        let (hibernated_ticks, silence) =
-            self.hibernation.forget(region).map_or((ticks, ticks), |hibernated| {
-                let silence = hibernated
-                    .watches
-                    .iter()
-                    .map(|it| self.hibernation.silence(*it, hibernated.since));
-                (ticks - hibernated.since, silence.max().unwrap_or_default())
-            });
+        let (hibernated_ticks, silence) = rest.map_or((ticks, ticks), |(hibernated, safe_ts)| {
+            peer.keep_safe_ts(safe_ts);
+            let silence =
+                hibernated.watches.iter().map(|it| self.hibernation.silence(*it, hibernated.since));
+            (ticks - hibernated.since, silence.max().unwrap_or_default())
+        });
         peer.wake(hibernated_ticks, silence, self.last_tick);
         peer.mark_dirty(&mut self.dirty);
         self.mark_awake(region);

@@ -11,6 +11,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
+use crate::roll_call::LogPosition;
 
 const NO_LIMIT: usize = usize::MAX;
 
@@ -331,7 +332,17 @@ fn a_frame_is_as_documented() {
 #[test]
 fn hibernation_messages_survive_encoding() {
     let contents = [Content::Hibernate { term: Term(7), last: EntryId::new(Term(6), Index(300)) }];
-    let contents = contents.into_iter().chain([Content::StoreAlive]);
+    let known = LogPosition { log: u64::MAX, version: 9 };
+    let region = RegionId::new(300).unwrap();
+    let changes = vec![(region, None), (region, Some(EntryId::new(Term(6), Index(300))))];
+    let roll_call = [
+        RollCallMsg::Call { id: 4, known },
+        RollCallMsg::Answer { id: 4, after: 2, until: known, is_complete: false, changes },
+        RollCallMsg::Answer { id: 4, after: 9, until: known, is_complete: true, changes: vec![] },
+        RollCallMsg::SafeTs { ts: Timestamp(77), known, except: vec![region] },
+    ];
+    let roll_call = roll_call.map(|message| Content::RollCall(Box::new(message)));
+    let contents = contents.into_iter().chain([Content::StoreAlive]).chain(roll_call);
     let envelopes: Vec<_> =
         contents.map(|content| Envelope { content, ..envelope(3, Body::NewerTerm) }).collect();
     let frame = encode_frames(&envelopes, NO_LIMIT).remove(0);

@@ -81,7 +81,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         Node,
         "Enrol ReportLog ReportWaits ReportActivity ReportVersion IsRangeServed RecordRangeChange",
     ),
-    ("kivapb.Changes", Client, "ScanChanges"),
+    ("kivapb.Changes", Client, "ScanChanges FindQuietRanges"),
     ("kivapb.RawSnapshots", Client, "Step"),
     ("kivapb.Replicas", Operate, "Digest Compact"),
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),

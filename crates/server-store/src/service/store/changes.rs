@@ -1,15 +1,17 @@
 //! `kivapb.Changes`: reads of committed changes, for the change feed.
 
-use kiva_api::store::ScanChanges;
+use kiva_api::store::{FindQuietRanges, ScanChanges};
 use kiva_api::wire::ReplyMessage;
 use kiva_base::Timestamp;
 use kiva_proto::kivapb::changes_server::{Changes, ChangesServer};
-use kiva_proto::kivapb::{ScanChangesRequest, ScanChangesResponse};
+use kiva_proto::kivapb::{
+    QuietRangesRequest, QuietRangesResponse, ScanChangesRequest, ScanChangesResponse,
+};
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_txn::Isolation;
 use tonic::{Request, Response, Status};
 
-use super::errors::{refusal, to_response};
+use super::errors::{refusal, to_response, to_status};
 use super::{StoreService, permissions};
 
 impl StoreService {
@@ -37,5 +39,17 @@ impl Changes for StoreService {
         target.rules.isolation = Isolation::Snapshot;
         let reply = self.methods.executor.scan_changes(&target, ScanChanges::decode(request)).await;
         to_response(reply.map(ScanChangesResponse::from_reply)).map(Response::new)
+    }
+
+    async fn find_quiet_ranges(
+        &self,
+        request: Request<QuietRangesRequest>,
+    ) -> Result<Response<QuietRangesResponse>, Status> {
+        permissions::check(request.extensions().get(), request.get_ref())
+            .map_err(Status::permission_denied)?;
+        self.methods.check_cluster_id(request.get_ref().cluster_id)?;
+        let request = FindQuietRanges::decode(request.into_inner());
+        let quiet = self.methods.executor.find_quiet_ranges(request).await;
+        Ok(Response::new(FindQuietRanges::encode_reply(&quiet.map_err(|it| to_status(&it))?)))
     }
 }

@@ -13,7 +13,12 @@ use super::Methods;
 impl Methods {
     /// Refuses a request for another cluster. Requests without a cluster id are accepted.
     pub(super) fn check_cluster(&self, context: &Option<Context>) -> Result<(), Status> {
-        match context.as_ref().map_or(0, |context| context.cluster_id) {
+        self.check_cluster_id(context.as_ref().map_or(0, |context| context.cluster_id))
+    }
+
+    /// Does the same for a request without a context.
+    pub(super) fn check_cluster_id(&self, cluster_id: u64) -> Result<(), Status> {
+        match cluster_id {
             0 => Ok(()),
             id if id == self.cluster.get() => Ok(()),
             id => Err(Status::invalid_argument(format!(

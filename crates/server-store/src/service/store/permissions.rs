@@ -8,7 +8,7 @@ use kiva_auth::Permission::{self, Read, ReadWrite, Write};
 use kiva_auth::UserRights;
 use kiva_base::api_version::KeyMode::{self, Raw, Txn};
 use kiva_proto::coprocessor::Request as CoprocessorRequest;
-use kiva_proto::kivapb::ScanChangesRequest;
+use kiva_proto::kivapb::{QuietRangesRequest, ScanChangesRequest};
 use kiva_proto::kvrpcpb::*;
 use kiva_server_rpc::access::{ADMIN_CALL, AccessDenied, Caller, audit};
 
@@ -127,6 +127,7 @@ permissions! { it, user;
         let start = it.start.as_ref().map_or(&[][..], |start| &start.key);
         range(user, Txn, Read, (start, &it.end_key))
     },
+    QuietRangesRequest => range(user, Txn, Read, (&it.start_key, &it.end_key)),
     // An index lookup reads rows outside the ranges of the request.
     CoprocessorRequest => range(user, Txn, Read, (&[], &[])),
     PrewriteRequest => {

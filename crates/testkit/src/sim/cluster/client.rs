@@ -355,6 +355,7 @@ pub(super) async fn serve(
         RequestBody::ClientCommand(_)
         | RequestBody::Serializable(_)
         | RequestBody::Extension(_)
+        | RequestBody::FindQuietRanges(_)
         | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")
         }

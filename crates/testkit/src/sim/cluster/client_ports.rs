@@ -8,11 +8,12 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
 use kiva_api::store::{
-    ChangePage, ExtensionReply, ExtensionRequest, KeyResult, KvReply, KvRequest, LargeTxnStatus,
-    RangeChanges, RawSnapshotCall, RawSnapshotReply, ScanChanges, SerializablePrewrite,
+    ChangePage, ExtensionReply, ExtensionRequest, FindQuietRanges, KeyResult, KvReply, KvRequest,
+    LargeTxnStatus, RangeChanges, RawSnapshotCall, RawSnapshotReply, ScanChanges,
+    SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, IgnorePoison, KeyRange, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, KeyRange, RangeSet, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
     Spawn, StoreInfo, StorePort, StoreStatus,
@@ -251,6 +252,23 @@ impl StorePort for SimPorts {
         })
     }
 
+    fn find_quiet_ranges(
+        &self,
+        store: &Arc<StoreInfo>,
+        request: &FindQuietRanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RangeSet, CallError>> {
+        let target = CommandContext::default();
+        let body = RequestBody::FindQuietRanges(Box::new(request.clone()));
+        let reply = self.call_store(store, StoreRequest { target, body }, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::QuietRanges(reply) => *reply,
+                reply => panic!("unexpected reply to a search for quiet ranges: {reply:?}"),
+            }
+        })
+    }
+
     fn raw_snapshot(
         &self,
         store: &Arc<StoreInfo>,
@@ -304,6 +322,10 @@ pub(super) async fn execute_command(
         statuses.skip_locks(scan.until, &mut target.rules);
         let reply = executor.scan_changes(&target, (**scan).clone()).await;
         return Some(StoreReply::ScanChanges(Box::new(reply.map_err(call_error))));
+    }
+    if let RequestBody::FindQuietRanges(find) = &request.body {
+        let reply = executor.find_quiet_ranges((**find).clone()).await;
+        return Some(StoreReply::QuietRanges(Box::new(reply.map_err(call_error))));
     }
     if let RequestBody::Serializable(prewrite) = &request.body {
         let reply = prewrite.clone().dispatch(executor, &request.target).await;

@@ -93,6 +93,7 @@ impl SimCluster {
                 | RequestBody::Serializable(_)
                 | RequestBody::Extension(_)
                 | RequestBody::ScanChanges(_)
+                | RequestBody::FindQuietRanges(_)
                 | RequestBody::RawSnapshot(_)
         );
         let machine = &self.machines[Self::position(host)];

@@ -78,6 +78,8 @@ pub(super) enum RequestBody {
     Extension(Box<kiva_api::store::ExtensionRequest>),
     /// Request of a change feed of the real client.
     ScanChanges(Box<ScanChanges>),
+    /// Its request for the ranges that need none.
+    FindQuietRanges(Box<kiva_api::store::FindQuietRanges>),
     /// Step of a raw snapshot of the real client.
     RawSnapshot(Box<RawSnapshotCall>),
     /// Request to the scheduler.
@@ -105,6 +107,7 @@ impl RequestBody {
             | Self::Serializable(_)
             | Self::Extension(_)
             | Self::ScanChanges(_)
+            | Self::FindQuietRanges(_)
             | Self::RawSnapshot(_) => EncodedKey::default(),
         }
     }
@@ -145,6 +148,7 @@ pub(super) enum StoreReply {
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     Extension(Box<Result<kiva_api::store::ExtensionReply, kiva_client::rpc::CallError>>),
     ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),
+    QuietRanges(Box<Result<kiva_base::RangeSet, kiva_client::rpc::CallError>>),
     RawSnapshot(Box<Result<RawSnapshotReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
     Etcd(Box<kiva_etcd::EtcdResult<EtcdReply>>),

@@ -202,6 +202,7 @@ impl SimCluster {
             },
             agent: AgentOptions {
                 heartbeat_interval: config.heartbeat_interval,
+                idle_safe_ts_interval: Duration::from_millis(50 + seed % 500),
                 safe_point_interval: Duration::from_millis(rng.number(100..2_000)),
                 flaws: config.options.flaws,
             },
