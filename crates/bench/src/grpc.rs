@@ -1,7 +1,8 @@
-//! Clients of other servers, for comparison.
+//! Clients of other servers, for comparison, and of the scheduler.
 
 pub(crate) mod echo;
 pub(crate) mod etcd;
+pub(crate) mod fake_store;
 mod unary;
 
 use std::time::Duration;

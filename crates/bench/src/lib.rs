@@ -19,6 +19,7 @@ mod bank;
 mod churn;
 mod contention;
 mod expectation;
+mod fake_stores;
 mod grpc;
 mod load_generator;
 mod plan;
@@ -32,6 +33,7 @@ mod verify;
 mod workload;
 
 pub use churn::{ChurnArgs, run_churn};
+pub use fake_stores::{FakeStoresArgs, run_fake_stores};
 pub use grpc::echo::start_echo;
 
 use std::num::NonZeroU32;

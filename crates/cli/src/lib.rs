@@ -93,6 +93,9 @@ enum CliCommand {
     /// Replace the live data again and again, to see how a store ages
     #[command(hide = true)]
     Churn(kiva_bench::ChurnArgs),
+    /// Load a new scheduler with the heartbeats of stores that do not exist
+    #[command(hide = true)]
+    FakeStores(kiva_bench::FakeStoresArgs),
 }
 
 /// Runs the command that the arguments of the process name.
@@ -156,6 +159,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Completion(args) => manual::print_completion(&args, command()),
         CliCommand::Man(args) => manual::write_pages(&args, command()),
         CliCommand::Echo(args) => echo::run(&args),
+        CliCommand::FakeStores(args) => kiva_bench::run_fake_stores(&args),
         CliCommand::Churn(args) => kiva_bench::run_churn(&args),
     }
 }

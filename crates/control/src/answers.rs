@@ -19,6 +19,7 @@ use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::{Error, Instruction, RegionHeartbeat, RequestError, Scheduler};
 
 use crate::port::NodeVerdict;
+use crate::signal::Signal;
 
 /// Sending end of a heartbeat stream. It must not block, and returns false if it drops the
 /// instruction.
@@ -30,6 +31,8 @@ pub struct LeaderAnswers {
     /// Scheduler of the term.
     pub scheduler: Scheduler,
     sinks: Arc<Mutex<BTreeMap<StoreId, InstructionSink>>>,
+    /// Notified by heartbeats that need a decision.
+    pub(crate) news: Arc<Signal>,
 }
 
 /// Scheduler's end of a heartbeat stream. Dropping it ends the stream.
@@ -41,7 +44,7 @@ pub struct HeartbeatStream {
 impl LeaderAnswers {
     /// Begins a term, without streams.
     pub fn new(scheduler: Scheduler) -> Self {
-        Self { scheduler, sinks: Arc::default() }
+        Self { scheduler, sinks: Arc::default(), news: Arc::default() }
     }
 
     /// Admits a store by its binary, and compares the end of its log with the known one. `binary`
@@ -116,19 +119,19 @@ impl LeaderAnswers {
 }
 
 impl HeartbeatStream {
-    /// Takes the heartbeat of a region, and returns the instruction that is due for its leader.
-    pub fn on_heartbeat(
-        &self,
-        report: RegionHeartbeat,
-    ) -> Result<Option<Instruction>, RequestError> {
+    /// Takes the heartbeat of a region. An instruction for its leader follows through the sink.
+    pub fn on_heartbeat(&self, report: RegionHeartbeat) -> Result<(), RequestError> {
         let scheduler = &self.answers.scheduler;
         let leader = report.leader;
-        let instruction = scheduler.on_region_heartbeat(report)?;
+        let has_news = scheduler.accept_heartbeat(report)?;
         if let Some(leader) = leader {
             self.answers.sinks().insert(leader.store, self.sink.clone());
             scheduler.counters().region_heartbeats.count(leader.store);
         }
-        Ok(instruction)
+        if has_news {
+            self.answers.news.notify();
+        }
+        Ok(())
     }
 }
 

@@ -59,8 +59,9 @@ pub(crate) async fn run_rounds(
             && scheduler.settings().api_version != ApiVersion::V1Ttl;
         if is_due {
             passed = Duration::ZERO;
+            let life = config.gc_life;
             let done =
-                advance_safe_point(scheduler, port, &mut client, &mut idle, config.gc_life).await;
+                advance_safe_point(scheduler, port, clock, &mut client, &mut idle, life).await;
             client.take_if(|_| done.is_err());
             // After a leader change a failed round is no problem.
             let is_first = streak.is_first(done.is_err() && scheduler.is_open());
@@ -84,6 +85,7 @@ pub(crate) async fn run_rounds(
 async fn advance_safe_point(
     scheduler: &Scheduler,
     port: &dyn GcPort,
+    clock: &dyn Clock,
     client: &mut Option<Client>,
     idle: &mut GcIdleCheck,
     gc_life: Duration,
@@ -108,7 +110,9 @@ async fn advance_safe_point(
     }
     if target > safe_point {
         if !flaw::has(TxnFlaw::SafePointIgnoresLocks) {
+            let began = clock.now();
             target = resolve_locks(scheduler, port, client, target).await?;
+            scheduler.counters().gc_rounds.record_duration(clock.now().since(began));
         }
         scheduler.collect_up_to(target).await?;
     }

@@ -10,6 +10,7 @@ mod bootstrap;
 mod directory;
 mod founder;
 mod groups;
+mod placement;
 mod port;
 
 pub use agent::{FileSettings, KnownLeader, MemberAgent, MemberOptions, MemberPorts, open};

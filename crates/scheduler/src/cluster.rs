@@ -24,7 +24,7 @@ use std::time::Duration;
 
 pub use kiva_api::placement::StoreHealth;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{DiskHealth, Peer, PeerRole, Region, StoreId};
+use kiva_base::{DiskHealth, Peer, PeerRole, Region, RegionId, StoreId};
 use kiva_raftstore::lost_peers::LostPeers;
 
 use crate::config::{ScheduleConfig, Task};
@@ -33,7 +33,7 @@ use crate::isolation::{IsolationCheck, VoterChange};
 use crate::limits::{STORE_DISCONNECTED, STORE_FULL_PERCENT};
 use crate::operator::{Operator, OperatorStep};
 use crate::region_labels::RegionLabels;
-use crate::regions::{RegionHeartbeat, RegionMap};
+use crate::regions::{PeerKind, RegionHeartbeat, RegionMap};
 use crate::rules::Rules;
 use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
 
@@ -222,7 +222,9 @@ impl ClusterView {
             voters.clone().any(|peer| peer.store == store)
                 && others.filter(works).count() <= voters.count() / 2
         };
-        regions.iter().filter(needs).count()
+        let first = RegionId::new(1).expect("not zero");
+        let kinds = [PeerKind::Leader, PeerKind::Follower].into_iter();
+        kinds.flat_map(|kind| regions.on_store(store, kind, first)).filter(needs).count()
     }
 
     /// Returns true if the peer can be relied on now, to lead or to be part of a majority.

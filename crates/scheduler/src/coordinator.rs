@@ -1,13 +1,13 @@
 //! Turns heartbeats into instructions for region leaders.
 //!
 //! The coordinator owns the running operators, at most one per region, and decides the next
-//! instruction for each leader. A single `handle` method takes all events:
+//! instruction for each leader:
 //!
 //! ```text
-//!   region heartbeat ─▶ is the step done? is an operator needed? ─▶ reply: the next step
-//!   patrol ───────────▶ the same for all operators and for a ─────▶ push: new steps, and steps
-//!                       page of regions                             that may have been lost
-//!   manual operator ──▶ validate and start it ────────────────────▶ push: its first step
+//!   region heartbeat ─▶ is the step done? is an operator needed? ─▶ the next step
+//!   patrol ───────────▶ the same for all operators and for a ─────▶ new steps, and steps that
+//!                       page of regions                             may have been lost
+//!   manual operator ──▶ validate and start it ────────────────────▶ its first step
 //! ```
 //!
 //! The coordinator gets the current regions, stores and time as a [`SchedulingContext`], and its
@@ -33,9 +33,9 @@ use crate::check;
 use crate::cluster::{ClusterView, PeerHealth, StoreCondition, StoreHealth};
 use crate::config::Task;
 use crate::limits::{
-    FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, PATROL_REGIONS_MAX, REPAIR_PRECEDENCE,
-    REPORTED_PERCENT, REPORTED_WAIT, TASK_OPERATORS_MIN, TASK_OPERATORS_PER_STORE,
-    URGENT_REGIONS_PER_STORE,
+    BALANCE_MOVES_MAX, FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, PATROL_REGIONS_MAX,
+    REPAIR_PRECEDENCE, REPORTED_PERCENT, REPORTED_WAIT, TASK_OPERATORS_MIN,
+    TASK_OPERATORS_PER_STORE, URGENT_REGIONS_PER_STORE,
 };
 use crate::operator::{
     Instruction, InvalidOperator, ManualOperator, Operator, OperatorOrigin, OperatorPlan,
@@ -48,15 +48,6 @@ use merge_candidates::MergeCandidates;
 use scatter_queue::QueuedScatter;
 
 pub use progress::PlacementProgress;
-
-/// Events that the coordinator handles.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
-    /// A heartbeat of this region was accepted.
-    RegionHeartbeat(RegionId),
-    /// Time has passed.
-    Patrol,
-}
 
 /// Input of one batch of decisions.
 pub struct SchedulingContext<'a> {
@@ -143,28 +134,36 @@ struct RunningOperator {
 }
 
 impl Coordinator {
-    /// Handles an event and returns instructions for leaders.
-    pub fn handle(&mut self, event: Event, mut context: SchedulingContext<'_>) -> Vec<Instruction> {
+    /// Handles accepted heartbeats of these regions, and returns instructions for their leaders.
+    pub fn on_heartbeats(
+        &mut self,
+        regions: &BTreeSet<RegionId>,
+        mut context: SchedulingContext<'_>,
+    ) -> Vec<Instruction> {
+        for region in regions {
+            self.advance(*region, &context);
+        }
+        // After `advance`: an operator that has just ended must not count twice, and its region
+        // gets the next one at once.
+        self.count_running(&mut context);
         let mut out = Vec::new();
-        match event {
-            Event::RegionHeartbeat(region) => {
-                self.advance(region, &context);
-                // After `advance`: an operator that has just ended must not count twice, and its
-                // region gets the next one with this reply.
-                self.count_running(&mut context);
-                self.check_region(region, &mut context);
-                self.instruct(region, &context, &mut out);
-            }
-            Event::Patrol => {
-                self.count_running(&mut context);
-                for running in self.running.values() {
-                    if let Some(report) = context.regions.by_id(running.operator.region) {
-                        context.cluster.move_data(report, &running.operator);
-                    }
-                }
-                self.patrol(&mut context, &mut out);
+        for region in regions {
+            self.check_region(*region, &mut context);
+            self.instruct(*region, &context, &mut out);
+        }
+        out
+    }
+
+    /// Checks the running operators and a page of regions, and balances. Returns instructions.
+    pub fn patrol(&mut self, mut context: SchedulingContext<'_>) -> Vec<Instruction> {
+        self.count_running(&mut context);
+        for running in self.running.values() {
+            if let Some(report) = context.regions.by_id(running.operator.region) {
+                context.cluster.move_data(report, &running.operator);
             }
         }
+        let mut out = Vec::new();
+        self.check_all(&mut context, &mut out);
         out
     }
 
@@ -291,7 +290,7 @@ impl Coordinator {
         std::mem::take(&mut self.unsaved)
     }
 
-    fn patrol(&mut self, context: &mut SchedulingContext<'_>, out: &mut Vec<Instruction>) {
+    fn check_all(&mut self, context: &mut SchedulingContext<'_>, out: &mut Vec<Instruction>) {
         self.has_started = self.has_started || is_enough_reported(context);
         while let Some((ended, _)) = self.finished.front()
             && context.now.since(*ended) >= FINISHED_KEPT
@@ -352,7 +351,8 @@ impl Coordinator {
     ) -> bool {
         let mut next = self.balance_from.or(RegionId::new(1)).expect("not zero");
         let mut has_found = false;
-        while self.task_operators < context.operators_max() {
+        let operators_max = self.balance_operators_max(context);
+        while self.task_operators < operators_max {
             let is_free = |region| self.can_balance(region, context);
             let found =
                 balance::next_data_move(context.regions, &context.cluster, &mut next, is_free);
@@ -375,7 +375,8 @@ impl Coordinator {
     ) -> bool {
         self.load_moves.remove_expired(context.now);
         let mut has_found = false;
-        while self.task_operators < context.operators_max() {
+        let operators_max = self.balance_operators_max(context);
+        while self.task_operators < operators_max {
             let is_free = |region| self.can_balance(region, context);
             let found = balance::next_load_move(
                 context.regions,
@@ -394,6 +395,11 @@ impl Coordinator {
             has_found = true;
         }
         has_found
+    }
+
+    /// Returns the number of operators at which one run of a balancer ends.
+    fn balance_operators_max(&self, context: &SchedulingContext<'_>) -> usize {
+        context.operators_max().min(self.task_operators + BALANCE_MOVES_MAX)
     }
 
     /// Returns true if the balancers may move a region now.

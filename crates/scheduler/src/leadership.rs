@@ -2,7 +2,7 @@
 //! the leader of the scheduler.
 //!
 //! ```text
-//!   follower ──▶ region leader ──▶ loads all records ──▶ serves requests, runs maintenance ──┐
+//!   follower ──▶ region leader ──▶ loads its records ──▶ serves requests, runs maintenance ──┐
 //!      ▲                                                                                     │
 //!      └──────────────────────── new term, or a write has failed ◀───────────────────────────┘
 //! ```
@@ -27,13 +27,12 @@ use crate::error::SchedulerOpenError;
 use crate::flaw::SchedulerFlaws;
 use crate::limits::{LEADERSHIP_POLL_INTERVAL, LEADERSHIP_TRANSFER_MAX, MAINTENANCE_INTERVAL};
 use crate::members::MemberProgress;
-use crate::operator::Instruction;
 use crate::replica::{LeaderReplica, REGION};
 
 /// Leader of the scheduler, as known to this member.
 #[derive(Clone)]
 pub enum SchedulerLeader {
-    /// The local member leads.
+    /// The local member leads. It has yet to [load the regions](Scheduler::load_regions).
     Local(Scheduler),
     /// Another member leads.
     Remote(StoreId),
@@ -41,15 +40,10 @@ pub enum SchedulerLeader {
     Unknown,
 }
 
-/// Receiver of leader changes and instructions, implemented by the request handlers. Must not
-/// block.
+/// Receiver of leader changes, implemented by the request handlers. Must not block.
 pub trait LeaderObserver: Send + Sync {
     /// Called when the leader changes.
     fn on_leader_change(&self, leader: SchedulerLeader);
-
-    /// Sends an instruction to the leader of a region. It may be dropped, because it will be
-    /// repeated.
-    fn send_instruction(&self, instruction: Instruction);
 
     /// Returns false while a member has to stay a learner even if it has caught up.
     fn may_vote(&self, _member: StoreId) -> bool {
@@ -141,9 +135,9 @@ impl LeaderLoop {
         // The read comes after all earlier writes, including writes of this member in this term
         // with an unknown result.
         let Ok(view) = replica.take_over().await else { return Ok(()) };
+        let (snapshot, clock) = ({ view }.snapshot, self.clock.clone());
         let scheduler =
-            Scheduler::open(replica.clone(), &*view.snapshot, self.clock.clone(), self.flaws)?;
-        drop(view);
+            Scheduler::open_without_regions(replica.clone(), snapshot, clock, self.flaws)?;
         info!(member = self.router.store().get(), "became leader of the scheduler");
         observer.on_leader_change(SchedulerLeader::Local(scheduler.clone()));
         // Polled concurrently, because the maintenance may wait for members that no longer respond.
@@ -169,15 +163,13 @@ impl LeaderLoop {
         Ok(())
     }
 
-    /// Runs background maintenance, sends instructions from the patrol, and updates the membership.
-    /// Returns when a write fails.
+    /// Runs background maintenance, and updates the membership. Returns when a write fails.
     async fn run_maintenance(&self, scheduler: &Scheduler, observer: &dyn LeaderObserver) {
         while scheduler.maintain().await.is_ok() {
-            for instruction in scheduler.patrol() {
-                observer.send_instruction(instruction);
-            }
-            // Membership changes follow each other quickly; otherwise there is no hurry.
-            let interval = if self.update_members(scheduler, observer).await {
+            // Membership changes and batches of regions follow each other quickly; otherwise there
+            // is no hurry.
+            let is_changing = self.update_members(scheduler, observer).await;
+            let interval = if is_changing || scheduler.has_region_backlog() {
                 LEADERSHIP_POLL_INTERVAL
             } else {
                 MAINTENANCE_INTERVAL

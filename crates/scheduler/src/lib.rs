@@ -20,7 +20,7 @@
 //! ```text
 //!   request    ──▶ decide (memory) ──▶ StateCommand ──▶ storage (majority) ──▶ apply ──▶ reply
 //!   heartbeat  ──▶ State (memory) ┄┄▶ saved within a second
-//!              ──▶ Coordinator (memory) ──▶ next operator step of the region
+//!              ┄┄▶ Coordinator (own thread) ──▶ next operator step of the region
 //!   timestamps ──▶ TimestampOracle (memory), below a window saved before
 //! ```
 //!

@@ -65,6 +65,9 @@ pub const IDS_MAX: u32 = 100_000;
 /// not block the storage for long.
 pub const REGIONS_SAVED_MAX: usize = 1_000;
 
+/// Regions that are copied under one lock: some tens of microseconds, for which heartbeats wait.
+pub const REGIONS_COPIED_MAX: usize = 1_024;
+
 /// Interval at which a member checks whether it leads. Part of the failover time.
 pub const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -214,6 +217,10 @@ pub const REGION_WEIGHT_MIN: u64 = 1 << 20;
 /// from there.
 pub const BALANCE_ATTEMPTS: usize = 32;
 
+/// Moves that one run of a balancer starts. Each takes a look at all stores, while the running
+/// operators wait for their next steps.
+pub const BALANCE_MOVES_MAX: usize = 64;
+
 /// Interval between runs of the balancers while there is something to balance.
 pub const BALANCE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
@@ -225,6 +232,9 @@ pub const ARRIVING_MAX: usize = 8;
 
 /// Default limit of running merges.
 pub const MERGES_MAX: usize = 64;
+
+/// Interval of patrols.
+pub const PATROL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum number of regions per patrol. The next patrol continues from there.
 pub const PATROL_REGIONS_MAX: usize = 4_096;

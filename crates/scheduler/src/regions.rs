@@ -117,6 +117,11 @@ impl RegionHeartbeat {
     pub fn down_seconds(&self, peer: PeerId) -> Option<u64> {
         self.down.iter().find(|down| down.peer.id == peer).map(|down| down.seconds)
     }
+
+    /// Returns true if both have the same place in all indexes of a [`RegionMap`].
+    fn has_indexes_of(&self, other: &Self) -> bool {
+        (&self.region, self.leader, &self.pending) == (&other.region, other.leader, &other.pending)
+    }
 }
 
 /// Outdated heartbeat, which had no effect.
@@ -172,29 +177,18 @@ impl RegionMap {
     /// Updates a region from a heartbeat unless that is outdated.
     pub fn observe(&mut self, report: RegionHeartbeat) -> Result<Observed, StaleHeartbeat> {
         let id = report.region.id;
-        if let Some(known) = self.tree.get_mut(id) {
+        if let Some(known) = self.tree.get(id) {
             check_fresh(&report, known)?;
-            let RegionHeartbeat { region, leader, pending, .. } = &**known;
-            if (region, leader, pending) == (&report.region, &report.leader, &report.pending) {
-                // The common case: no index changes.
+            if report.has_indexes_of(known) {
+                // The common case.
                 let has_changed = known.is_reported() != report.is_reported()
                     || known.is_joint != report.is_joint
                     || known.down != report.down;
-                self.stores.adjust(known, &report);
-                if known.load != report.load {
-                    self.total_load += u128::from(report.total_load());
-                    self.total_load -= u128::from(known.total_load());
-                    update_busy(&mut self.busy, &report);
+                if **known != report {
+                    // The known keys stay, because the new ones may pin the buffer of a request.
+                    let region = known.region.clone();
+                    self.replace(Arc::new(RegionHeartbeat { region, ..report }));
                 }
-                // Updated in place unless a reader holds a reference.
-                let known = Arc::make_mut(known);
-                let RegionHeartbeat { term, is_joint, down, size_bytes, keys, load, .. } = report;
-                known.term = term;
-                known.is_joint = is_joint;
-                known.down = down;
-                known.size_bytes = size_bytes;
-                known.keys = keys;
-                known.load = load;
                 return Ok(Observed { has_changed, inconsistency: None });
             }
         }
@@ -220,8 +214,23 @@ impl RegionMap {
             self.remove(gone);
             self.unsaved.insert(gone);
         }
-        self.insert(report);
+        self.insert(Arc::new(report));
         Ok(Observed { has_changed: true, inconsistency })
+    }
+
+    /// Takes over a region from another map, in the order in which that has accepted heartbeats.
+    pub(crate) fn adopt(&mut self, report: Arc<RegionHeartbeat>) {
+        match self.tree.get(report.region.id) {
+            Some(known) if Arc::ptr_eq(known, &report) => {}
+            Some(known) if report.has_indexes_of(known) => self.replace(report),
+            _ => {
+                self.remove(report.region.id);
+                for gone in self.overlapping(&report.region.range) {
+                    self.remove(gone);
+                }
+                self.insert(report);
+            }
+        }
     }
 
     /// Removes a region without a heartbeat.
@@ -320,6 +329,11 @@ impl RegionMap {
         self.tree.from(first).take(count)
     }
 
+    /// Returns the number of regions that differ from their saved record.
+    pub(crate) fn unsaved_len(&self) -> usize {
+        self.unsaved.len()
+    }
+
     /// Takes up to `count` ids of regions that differ from their saved record. The caller must save
     /// them.
     pub fn take_unsaved(&mut self, count: usize) -> Vec<RegionId> {
@@ -345,7 +359,19 @@ impl RegionMap {
         self.covering(range).map(|report| report.region.id).collect()
     }
 
-    fn insert(&mut self, report: RegionHeartbeat) {
+    /// Replaces a region with one that has the same place in all indexes.
+    fn replace(&mut self, report: Arc<RegionHeartbeat>) {
+        let known = self.tree.get_mut(report.region.id).expect("the region is known");
+        self.stores.adjust(known, &report);
+        if known.load != report.load {
+            self.total_load += u128::from(report.total_load());
+            self.total_load -= u128::from(known.total_load());
+            update_busy(&mut self.busy, &report);
+        }
+        *known = report;
+    }
+
+    fn insert(&mut self, report: Arc<RegionHeartbeat>) {
         self.stores.add(&report);
         self.total_load += u128::from(report.total_load());
         update_busy(&mut self.busy, &report);

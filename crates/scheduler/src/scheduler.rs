@@ -2,7 +2,7 @@
 //! changes.
 //!
 //! The other methods are in submodules: `registration` for starting stores, `placement` for
-//! heartbeats, operators and store logs, `config` for settings and rules, `rule_groups` for the
+//! heartbeats, operators and store logs, `placer` for the coordinator's lock, `config` for settings and rules, `rule_groups` for the
 //! rules and labels of clients, `members` for the scheduler's own members, `gc` for safe points,
 //! `gc_tracker` for snapshots in use and stalled collection, `quotas` for resource groups, `time`
 //! for the reports of nodes and their clocks, `upgrade` for the cluster version and drains.
@@ -16,6 +16,7 @@ mod gc_tracker;
 mod members;
 pub(crate) mod metrics;
 mod placement;
+mod placer;
 mod quotas;
 mod range_journal;
 mod registration;
@@ -35,12 +36,11 @@ use kiva_base::{Clock, ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp
 use kiva_engine::{Engine, EngineSnapshot};
 
 use crate::cluster_time::ClusterTime;
-use crate::coordinator::Coordinator;
 use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
 use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::id::IdAllocator;
-use crate::limits::{IDS_LOW, IDS_MAX, REGIONS_SAVED_MAX, TIMESTAMPS_MAX};
+use crate::limits::{IDS_LOW, IDS_MAX, REGIONS_COPIED_MAX, REGIONS_SAVED_MAX, TIMESTAMPS_MAX};
 use crate::quota::Quota;
 use crate::regions::RegionHeartbeat;
 use crate::settings::{ClusterSettings, RequestedSettings};
@@ -48,6 +48,7 @@ use crate::state::{self, ClusterMeta, State, StateCommand};
 use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
 use crate::store::{Store, StoreView};
 use crate::tso::TimestampOracle;
+use placer::{Placer, PlacerMail};
 use time::{NodeReports, Timekeeper};
 
 pub use gc::SafePointAdvance;
@@ -68,7 +69,8 @@ pub struct Options {
 ///
 /// Methods that save complete when every later leader will find the change. That takes a sync and a
 /// round trip to other members. Dropping the future does not undo the change. All other methods
-/// answer from memory.
+/// answer from memory. Those about operators wait for placement, which may take a second in a large
+/// cluster: a thread that serves timestamps must not call them.
 ///
 /// A scheduler serves for one term. When saving has failed, or another member may lead, it is
 /// closed: it saves and allocates nothing more.
@@ -79,7 +81,7 @@ pub struct Scheduler {
 
 /// State shared by all handles.
 ///
-/// Lock order: `writer`, `state`, `coordinator`, then one of the others at a time. Only `writer` is
+/// Lock order: `writer`, `placer`, `state`, then one of the others at a time. Only `writer` is
 /// held while a change is being saved.
 struct Shared {
     cluster_meta: ClusterMeta,
@@ -100,8 +102,11 @@ struct Shared {
     node_reports: Mutex<NodeReports>,
     gc_tracker: Mutex<gc_tracker::GcTracker>,
     ids: Mutex<IdAllocator>,
-    /// Held for one heartbeat or one patrol.
-    coordinator: Mutex<Coordinator>,
+    /// Records of the term's beginning, until their regions are loaded.
+    unloaded: Mutex<Option<Arc<dyn EngineSnapshot>>>,
+    /// Held for one batch of decisions.
+    placer: Mutex<Placer>,
+    placer_mail: Mutex<PlacerMail>,
     /// Held during deadlock detection.
     deadlocks: Mutex<DeadlockDetector>,
     /// Held for one request for tokens.
@@ -130,7 +135,40 @@ impl Scheduler {
         clock: Arc<dyn Clock>,
         flaws: SchedulerFlaws,
     ) -> Result<Self, SchedulerOpenError> {
-        let state = state::load(view)?.ok_or(SchedulerOpenError::NoCluster)?;
+        Self::open_with(storage, state::load(view)?, clock, flaws)
+    }
+
+    /// Opens a scheduler that serves timestamps, members and reports of nodes at once. Whatever
+    /// concerns stores or regions has to wait for [`load_regions`](Self::load_regions).
+    pub fn open_without_regions(
+        storage: Arc<dyn RecordStorage>,
+        view: Arc<dyn EngineSnapshot>,
+        clock: Arc<dyn Clock>,
+        flaws: SchedulerFlaws,
+    ) -> Result<Self, SchedulerOpenError> {
+        let state = state::load_without_regions(&*view)?;
+        let scheduler = Self::open_with(storage, state, clock, flaws)?;
+        *scheduler.shared.unloaded() = Some(view);
+        Ok(scheduler)
+    }
+
+    /// Loads the regions unless that is done. A million take seconds.
+    pub fn load_regions(&self) -> Result<(), SchedulerOpenError> {
+        let Some(view) = self.shared.unloaded().clone() else { return Ok(()) };
+        let regions = state::load_regions(&*view)?;
+        *self.shared.placer.lock().expect(POISONED) = Placer::new(regions.clone());
+        *self.shared.state_mut().regions_mut() = regions;
+        *self.shared.unloaded() = None;
+        Ok(())
+    }
+
+    fn open_with(
+        storage: Arc<dyn RecordStorage>,
+        state: Option<State>,
+        clock: Arc<dyn Clock>,
+        flaws: SchedulerFlaws,
+    ) -> Result<Self, SchedulerOpenError> {
+        let state = state.ok_or(SchedulerOpenError::NoCluster)?;
         let is_trusting = flaws.has(SchedulerFlaw::NewLeaderTrustsItsClock);
         let known_ms = if is_trusting { 0 } else { state.window_end_ms() };
         let time = ClusterTime::new(known_ms, clock.now(), clock.wall_ms());
@@ -188,8 +226,10 @@ impl Scheduler {
                 foreign_cluster: OnceLock::new(),
                 gc_tracker: Mutex::default(),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
+                unloaded: Mutex::default(),
+                placer: Mutex::new(Placer::new(state.regions().clone())),
+                placer_mail: Mutex::default(),
                 state: RwLock::new(state),
-                coordinator: Mutex::new(Coordinator::default()),
                 deadlocks: Mutex::default(),
                 counters: metrics::SchedulerCounters::default(),
                 started: clock.now(),
@@ -442,9 +482,22 @@ impl Scheduler {
         limit: usize,
     ) -> Result<Vec<Arc<RegionHeartbeat>>, RequestError> {
         self.check_bootstrapped()?;
-        let state = self.shared.state();
-        let found = state.regions().covering(range).take(limit);
-        Ok(found.cloned().collect())
+        let mut found = Vec::<Arc<RegionHeartbeat>>::new();
+        let mut rest = range.clone();
+        // In pages, because heartbeats wait for the lock on the threads that serve timestamps.
+        loop {
+            let count = (limit - found.len()).min(REGIONS_COPIED_MAX);
+            let state = self.shared.state();
+            let page = Vec::from_iter(state.regions().covering(&rest).take(count).cloned());
+            drop(state);
+            let Some((first, last)) = page.first().zip(page.last()) else { return Ok(found) };
+            // Regions may have merged since the last page.
+            while found.pop_if(|it| it.region.range.end() > first.region.range.start()).is_some() {}
+            let behind = rest.split_at(last.region.range.end()).filter(|_| page.len() == count);
+            found.extend(page);
+            let Some((_, behind)) = behind else { return Ok(found) };
+            rest = behind;
+        }
     }
 
     // Background maintenance.
@@ -488,6 +541,11 @@ impl Scheduler {
             return Ok(());
         }
         self.write(&mut writer, StateCommand::SaveRegions { saved, removed }).await
+    }
+
+    /// Returns true if more regions wait to be saved than one maintenance takes.
+    pub(crate) fn has_region_backlog(&self) -> bool {
+        self.shared.state().regions().unsaved_len() > REGIONS_SAVED_MAX
     }
 
     /// Waits for the right to save, and completes a write that another caller has abandoned.
@@ -542,11 +600,14 @@ impl Scheduler {
     }
 
     fn apply(&self, command: StateCommand) {
-        match command {
+        match &command {
             StateCommand::ExtendTimestampWindow { end_ms } => {
-                self.shared.timekeeper().oracle.on_saved(end_ms)
+                self.shared.timekeeper().oracle.on_saved(*end_ms)
             }
-            StateCommand::ReserveIds { end } => self.shared.ids().on_saved(end),
+            StateCommand::ReserveIds { end } => self.shared.ids().on_saved(*end),
+            StateCommand::Bootstrap { region, .. } => {
+                self.shared.placer_mail().heartbeats.push((Arc::from(region.clone()), false));
+            }
             _ => {}
         }
         self.shared.state_mut().apply(command);
@@ -564,8 +625,12 @@ impl Shared {
         self.ids.lock().expect(POISONED)
     }
 
-    fn coordinator(&self) -> MutexGuard<'_, Coordinator> {
-        self.coordinator.lock().expect(POISONED)
+    fn unloaded(&self) -> MutexGuard<'_, Option<Arc<dyn EngineSnapshot>>> {
+        self.unloaded.lock().expect(POISONED)
+    }
+
+    fn placer_mail(&self) -> MutexGuard<'_, PlacerMail> {
+        self.placer_mail.lock().expect(POISONED)
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {

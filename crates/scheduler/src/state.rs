@@ -333,11 +333,17 @@ impl State {
 
     /// Creates the input of placement decisions at `now`. For a store without heartbeats since the
     /// start, the time without a heartbeat counts from `started`.
-    pub fn cluster(&self, started: Moment, now: Moment, flaws: SchedulerFlaws) -> ClusterView {
+    pub fn cluster(
+        &self,
+        regions: &RegionMap,
+        started: Moment,
+        now: Moment,
+        flaws: SchedulerFlaws,
+    ) -> ClusterView {
         let config = self.config_at(now);
         let largest = self.stores.values().map(|view| view.stats.capacity).max().unwrap_or(0);
         let condition = |view: &StoreView| {
-            let tally = self.regions.store_regions(view.store.id);
+            let tally = regions.store_regions(view.store.id);
             StoreCondition {
                 state: view.store.state,
                 health: view.health(started, now, &config),
@@ -362,7 +368,7 @@ impl State {
                 stats: view.stats,
             }
         };
-        let mean_load = self.regions.total_load() / (self.stores.len() as u64).max(1);
+        let mean_load = regions.total_load() / (self.stores.len() as u64).max(1);
         ClusterView {
             replicas: self.replicas() as usize,
             api_version: self.cluster_meta.settings.api_version,
@@ -699,6 +705,15 @@ pub fn load_meta_storage(
 
 /// Loads the complete state from a snapshot; `None` if there is no cluster.
 pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpenError> {
+    let Some(mut state) = load_without_regions(snapshot)? else { return Ok(None) };
+    state.regions = load_regions(snapshot)?;
+    Ok(Some(state))
+}
+
+/// Loads all of the state but the regions, whose number has no limit.
+pub(crate) fn load_without_regions(
+    snapshot: &dyn EngineSnapshot,
+) -> Result<Option<State>, SchedulerOpenError> {
     let Some(meta) = load_cluster_meta(snapshot)? else {
         return Ok(None);
     };
@@ -726,7 +741,8 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     state.members = load_members(snapshot)?;
     state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
     for_each_record(snapshot, STORE, |_, body| {
-        state.put_store(wire::decode_store(body).map_err(to_text)?);
+        let store = wire::decode_store(body).map_err(to_text)?;
+        state.stores.insert(store.id, StoreView::new(store));
         Ok(())
     })?;
     for_each_record(snapshot, LOG, |key, body| {
@@ -736,7 +752,8 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     })?;
     for_each_record(snapshot, STORE_SETTINGS, |key, body| {
         let id = StoreId::new(number(key)?).ok_or("a store has no id")?;
-        state.put_store_settings(id, wire::decode_store_settings(body).map_err(to_text)?);
+        let settings = wire::decode_store_settings(body).map_err(to_text)?;
+        state.stores.entry(id).and_modify(|view| view.settings = settings);
         Ok(())
     })?;
     for_each_record(snapshot, RULE, |_, body| {
@@ -754,21 +771,26 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         state.operator_history.put(wire::decode_outcome(body).map_err(to_text)?);
         Ok(())
     })?;
-    if let Some(config) = load_config(snapshot)? {
-        state.put_config(config);
-    }
+    // After the stores, whose locations it determines.
+    state.put_config(load_config(snapshot)?.unwrap_or_default());
     // Only checked for damage.
     load_meta_storage(snapshot)?;
+    Ok(Some(state))
+}
+
+/// Loads the saved regions.
+pub(crate) fn load_regions(snapshot: &dyn EngineSnapshot) -> Result<RegionMap, SchedulerOpenError> {
+    let mut regions = RegionMap::default();
     let mut on_disk = Vec::new();
     for_each_record(snapshot, REGION, |_, body| {
         let report = wire::decode_region(body).map_err(to_text)?;
         // Regions are saved late and in batches, so an old record may coexist with its replacement.
         on_disk.push(report.region.id);
-        let _ = state.regions.observe(report);
+        let _ = regions.observe(report);
         Ok(())
     })?;
-    state.regions.on_loaded(on_disk);
-    Ok(Some(state))
+    regions.on_loaded(on_disk);
+    Ok(regions)
 }
 
 fn load_range_changes(snapshot: &dyn EngineSnapshot) -> Result<JournalPatch, SchedulerOpenError> {

@@ -35,11 +35,23 @@ use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX};
 /// Path of the standard health service, which every member also serves.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
+/// Calls that a new leader serves before it has loaded the regions: those by which clients find it
+/// and get timestamps, and by which nodes confirm its clock.
+const EARLY_CALLS: [&str; 5] = [
+    "/pdpb.PD/Tso",
+    "/pdpb.PD/GetMembers",
+    "/pdpb.PD/GetClusterInfo",
+    "/kivapb.Cluster/ReportVersion",
+    "/kivapb.Cluster/Enrol",
+];
+
 /// Destination of the requests to a member's port.
 #[derive(Clone)]
 pub(crate) enum LeaderRoute {
     /// Local services: this member leads.
     Local(PortService),
+    /// The same while it loads the regions, for which most calls have to wait.
+    Loading(PortService),
     /// Another member leads. Its address is looked up for each attempt, because it may change.
     Remote(AddressLookup),
     /// No member leads, with the reason for clients that have waited long enough.
@@ -113,7 +125,10 @@ impl LeaderProxy {
             let route = self.route.borrow_and_update().clone();
             let is_forwarded = head.headers.contains_key(FORWARDED);
             match route {
-                LeaderRoute::Local(port_service) => {
+                LeaderRoute::Loading(_) if !is_early(head.uri.path()) => {
+                    reason = "not leader: this scheduler member still loads the regions".into();
+                }
+                LeaderRoute::Local(port_service) | LeaderRoute::Loading(port_service) => {
                     let Some(body) = retryable.next() else { break };
                     return serve_locally(port_service, Request::from_parts(head, body)).await;
                 }
@@ -157,6 +172,10 @@ impl LeaderProxy {
         let mut connection = self.connection.lock().ignore_poison();
         connection.take_if(|(known, _)| known == address);
     }
+}
+
+fn is_early(path: &str) -> bool {
+    EARLY_CALLS.contains(&path) || path.starts_with(HEALTH)
 }
 
 async fn serve_locally(mut port_service: PortService, request: Request<Body>) -> Response<Body> {

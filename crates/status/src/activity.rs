@@ -119,6 +119,8 @@ pub struct ActivityHistory {
     stores: BTreeMap<u64, VecDeque<(u64, StoreActivity)>>,
     /// The slowest first.
     slow: Vec<SlowCommand>,
+    /// Second in which old reports were last removed, which visits all stores.
+    pruned_s: u64,
 }
 
 impl ActivityHistory {
@@ -129,6 +131,9 @@ impl ActivityHistory {
             reports.pop_front();
         }
         reports.push_back((time_ms, activity));
+        if std::mem::replace(&mut self.pruned_s, time_ms / 1_000) == time_ms / 1_000 {
+            return;
+        }
         self.stores.retain(|_, reports| {
             while reports.pop_front_if(|(at, _)| time_ms.abs_diff(*at) > HISTORY_MS).is_some() {}
             !reports.is_empty()

@@ -7,6 +7,11 @@
 //! which belong to few regions or to many. It is made twice: with a disk that takes two
 //! milliseconds longer for a sync, which all regions have to share, and with that of this machine.
 //! Where that is fast, the regions share the processor, and clients take a part of it.
+//! A fourth has a real scheduler with [simulated stores](scheduler), and a fifth the
+//! [rounds] of garbage collection and feeds over a slow link.
+
+mod rounds;
+mod scheduler;
 
 use std::path::Path;
 use std::thread;
@@ -47,6 +52,12 @@ pub(crate) struct Plan {
     /// Counts of written regions on one store, separated by commas
     #[arg(long, default_value = "1,16,256,4096", value_parser = crate::parse_counts)]
     busy: crate::Counts,
+    /// Counts of simulated stores in three zones, separated by commas
+    #[arg(long, default_value = "9,99,999", value_parser = crate::parse_counts)]
+    stores: crate::Counts,
+    /// Counts of idle regions on stores that are 30 ms away, separated by commas
+    #[arg(long, default_value = "30,600", value_parser = crate::parse_counts)]
+    distant: crate::Counts,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -83,6 +94,12 @@ fn measure(harness: Harness<'_>, plan: &Plan) -> Result<()> {
         for is_slow in [true, false] {
             busy(harness, &plan.busy, is_slow)?;
         }
+    }
+    if !plan.stores.is_empty() {
+        scheduler::measure(harness, &plan.stores)?;
+    }
+    if !plan.distant.is_empty() {
+        rounds::measure(harness, &plan.distant)?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Assembly and background work of a member: leading, garbage collection, registration, and reports
+//! Assembly and background work of a member: leading, placement, garbage collection, registration, and reports
 //! of its versions, clock and disk.
 
 use std::convert::Infallible;
@@ -19,10 +19,11 @@ use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_R
 use kiva_scheduler::machine_monitor::MachineMonitor;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::{load_members, load_version};
-use kiva_scheduler::{Error, Instruction, RequestError, ScheduleConfig, Scheduler};
+use kiva_scheduler::{Error, RequestError, ScheduleConfig, Scheduler};
 
 use super::bootstrap::{MemberBootstrap, MemberError};
 use super::groups::MemberGroups;
+use super::placement;
 use super::port::EnrolError;
 use crate::answers::LeaderAnswers;
 use crate::cluster_version;
@@ -72,6 +73,9 @@ pub struct MemberPorts {
 /// Leader of the scheduler, as the services of a member need it.
 #[derive(Clone)]
 pub enum KnownLeader {
+    /// This member leads, and loads the regions. It answers only calls about timestamps, members
+    /// and the reports of nodes. [`Local`](Self::Local) follows, with the same answers.
+    Loading(LeaderAnswers),
     /// This member leads, and answers.
     Local(LeaderAnswers),
     /// Another member leads.
@@ -99,6 +103,7 @@ struct LeaderWatch<'a> {
     settings: Signal,
     reports: Signal,
     rounds: Signal,
+    terms: Signal,
 }
 
 /// Assembles a member that has its identity. Nothing happens before [`MemberAgent::run`].
@@ -133,6 +138,7 @@ impl MemberAgent {
             settings: Signal::default(),
             reports: Signal::default(),
             rounds: Signal::default(),
+            terms: Signal::default(),
         };
         let leading = async {
             self.leader_loop().run(&watch).await?;
@@ -140,6 +146,7 @@ impl MemberAgent {
         };
         let Err(end) = select_biased! {
             ended = leading.fuse() => ended,
+            failed = self.place_regions(&watch).fuse() => failed,
             failed = self.register(&watch).fuse() => failed,
             failed = self.check_directory(&watch).fuse() => failed,
             failed = self.report(&watch).fuse() => failed,
@@ -168,6 +175,21 @@ impl MemberAgent {
     fn leader_loop(&self) -> LeaderLoop {
         LeaderLoop::new(self.groups.scheduler.clone(), self.member.clock.clone())
             .with_flaws(self.member.config.flaws)
+    }
+
+    /// Runs placement whenever this member leads.
+    async fn place_regions(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
+        loop {
+            let term = async {
+                let KnownLeader::Loading(answers) = watch.leader() else { return pending().await };
+                let on_loaded = || watch.set_leader(KnownLeader::Local(answers.clone()));
+                placement::run(&answers, &*self.ports.pool, &*self.member.clock, on_loaded).await
+            };
+            select_biased! {
+                () = watch.terms.notified().fuse() => {}
+                failed = term.fuse() => return Ok(failed?),
+            }
+        }
     }
 
     /// Registers the current addresses of this member, and then each generation of its directory.
@@ -199,7 +221,7 @@ impl MemberAgent {
     /// Registers this member; false when no leader was reached.
     async fn register_with(&self, leader: &KnownLeader) -> Result<bool, MemberError> {
         let me = self.member.join_request(Some(self.ident.store));
-        if let KnownLeader::Local(own) = leader {
+        if let KnownLeader::Loading(own) | KnownLeader::Local(own) = leader {
             return match own.scheduler.join_member(me).await {
                 Err(Error::Rejected(refusal @ RequestError::OlderCopy(_))) => {
                     Err(MemberError::OlderCopy(refusal))
@@ -301,7 +323,8 @@ impl MemberAgent {
             let sent = clock.now();
             let set_time = |ms: Option<u64>| clock.on_cluster_time(ms.unwrap_or(0), sent);
             let receivers = match watch.leader() {
-                KnownLeader::Local(LeaderAnswers { scheduler, .. }) => {
+                KnownLeader::Loading(own) | KnownLeader::Local(own) => {
+                    let scheduler = own.scheduler;
                     let node = ClusterNode::Member(self.ident.store);
                     // Both fail only if the member is losing its leadership.
                     let _ = scheduler.on_version_report(node, versions);
@@ -351,22 +374,7 @@ impl LeaderWatch<'_> {
         self.leader.lock().ignore_poison().clone()
     }
 
-    /// Returns the scheduler while this member leads.
-    fn own_scheduler(&self) -> Option<Scheduler> {
-        match self.leader() {
-            KnownLeader::Local(answers) => Some(answers.scheduler),
-            KnownLeader::Remote(_) | KnownLeader::Unknown => None,
-        }
-    }
-}
-
-impl LeaderObserver for LeaderWatch<'_> {
-    fn on_leader_change(&self, leader: SchedulerLeader) {
-        let leader = match leader {
-            SchedulerLeader::Local(scheduler) => KnownLeader::Local(LeaderAnswers::new(scheduler)),
-            SchedulerLeader::Remote(member) => KnownLeader::Remote(member),
-            SchedulerLeader::Unknown => KnownLeader::Unknown,
-        };
+    fn set_leader(&self, leader: KnownLeader) {
         (self.tell_services)(leader.clone());
         self.has_had_leader.fetch_or(!matches!(leader, KnownLeader::Unknown), Ordering::Relaxed);
         *self.leader.lock().ignore_poison() = leader;
@@ -375,10 +383,25 @@ impl LeaderObserver for LeaderWatch<'_> {
         self.rounds.notify();
     }
 
-    fn send_instruction(&self, instruction: Instruction) {
-        if let KnownLeader::Local(answers) = self.leader() {
-            answers.send_instruction(instruction);
+    /// Returns the scheduler while this member leads, once it has loaded the regions.
+    fn own_scheduler(&self) -> Option<Scheduler> {
+        match self.leader() {
+            KnownLeader::Local(answers) => Some(answers.scheduler),
+            KnownLeader::Loading(_) | KnownLeader::Remote(_) | KnownLeader::Unknown => None,
         }
+    }
+}
+
+impl LeaderObserver for LeaderWatch<'_> {
+    fn on_leader_change(&self, leader: SchedulerLeader) {
+        self.set_leader(match leader {
+            SchedulerLeader::Local(scheduler) => {
+                KnownLeader::Loading(LeaderAnswers::new(scheduler))
+            }
+            SchedulerLeader::Remote(member) => KnownLeader::Remote(member),
+            SchedulerLeader::Unknown => KnownLeader::Unknown,
+        });
+        self.terms.notify();
     }
 
     fn needs(&self, member: StoreId) -> BoxFuture<'_, bool> {

@@ -18,7 +18,9 @@
 //! Cheap moves come first: peers that are far behind and need a snapshot anyway, then followers,
 //! and leaders last.
 
-use kiva_base::{RegionId, StoreId};
+use std::collections::BTreeSet;
+
+use kiva_base::{Peer, Region, RegionId, StoreId};
 
 use crate::cluster::{ClusterView, FreeSpace, StoreCondition, per_share};
 use crate::flaw::SchedulerFlaw;
@@ -36,10 +38,7 @@ pub fn next_data_move(
     is_free: impl Fn(RegionId) -> bool,
 ) -> Option<(RegionId, OperatorPlan)> {
     let sound = cluster.stores.iter().filter(|(_, store)| store.is_healthy());
-    let takers =
-        sound.clone().filter(|(_, store)| store.can_accept_peer() && store.has_room_for(0));
-    let least = takers.map(|(_, store)| store.weighted_data()).min()?;
-    let bounds = ClusterBounds { least, saturated_peers: regions.len() - regions.len() / 10 };
+    let bounds = ClusterBounds::new(regions, cluster)?;
     let mut sources =
         Vec::from_iter(sound.map(|(&id, it)| (must_shed(it), it.weighted_data(), id)));
     sources.sort_unstable_by(|one, other| other.cmp(one));
@@ -51,7 +50,7 @@ pub fn next_data_move(
             let id = report.region.id;
             *next = RegionId::new(id.get().wrapping_add(1)).unwrap_or(id);
             let (plan, data) =
-                is_free(id).then(|| plan_move(report, source, bounds, cluster))??;
+                is_free(id).then(|| plan_move(report, source, &bounds, cluster))??;
             Some((data, id, plan))
         });
         // The store with the least data among all candidates: otherwise data would move from one
@@ -63,13 +62,49 @@ pub fn next_data_move(
     None
 }
 
-/// Facts about all stores.
-#[derive(Clone, Copy)]
-struct ClusterBounds {
-    /// Least weighted data of a store that can take more.
-    least: u64,
+/// Facts about all stores. In a balanced cluster they save a look at every store for every region.
+struct ClusterBounds<'a> {
+    /// Of the stores that can take more, the emptiest of each zone and share; the emptiest first.
+    takers: Vec<(u64, StoreId, &'a StoreCondition)>,
+    /// Largest share among them.
+    share_max: u64,
     /// Peers from which a store has nearly every region, and so cannot get its share.
     saturated_peers: usize,
+}
+
+impl<'a> ClusterBounds<'a> {
+    /// Returns `None` if no store can take more.
+    fn new(regions: &RegionMap, cluster: &'a ClusterView) -> Option<Self> {
+        let takers =
+            cluster.stores.iter().filter(|(_, it)| it.can_accept_peer() && it.has_room_for(0));
+        let mut takers = Vec::from_iter(takers.map(|(id, it)| (it.weighted_data(), *id, it)));
+        takers.sort_unstable_by_key(|(data, id, _)| (*data, *id));
+        let locations = &cluster.locations;
+        let zone = |id| locations.label(id, locations.levels().first()?);
+        let mut kinds = BTreeSet::new();
+        takers.retain(|(_, id, store)| kinds.insert((zone(*id), store.share())));
+        let share_max = takers.iter().map(|(.., store)| store.share()).max()?;
+        Some(Self { takers, share_max, saturated_peers: regions.len() - regions.len() / 10 })
+    }
+
+    /// Returns false if each store that could replace `old` would have `left` or more afterwards.
+    fn may_help(
+        &self,
+        cluster: &ClusterView,
+        (region, old): (&Region, &Peer),
+        bytes: u64,
+        left: u64,
+    ) -> bool {
+        let added_min = per_share(bytes, self.share_max);
+        let has_own_levels =
+            || cluster.locations_for(region).levels() != cluster.locations.levels();
+        let neighbours = |store| cluster.shared_locations(region, old, store).first().copied();
+        let takers = self.takers.iter();
+        takers.take_while(|(data, ..)| data.saturating_add(added_min) < left).any(|(_, id, to)| {
+            to.weighted_data_with(bytes) < left
+                && (neighbours(*id) <= neighbours(old.store) || has_own_levels())
+        })
+    }
 }
 
 fn must_shed(store: &StoreCondition) -> bool {
@@ -81,7 +116,7 @@ fn must_shed(store: &StoreCondition) -> bool {
 fn plan_move(
     report: &RegionHeartbeat,
     source: StoreId,
-    bounds: ClusterBounds,
+    bounds: &ClusterBounds<'_>,
     cluster: &ClusterView,
 ) -> Option<(OperatorPlan, u64)> {
     let region = &report.region;
@@ -89,11 +124,12 @@ fn plan_move(
     let has_tolerance = !cluster.flaws.has(SchedulerFlaw::NoBalanceTolerance);
     let bytes = if has_tolerance { report.weight_bytes() } else { 0 };
     let left = per_share(from.weight_bytes.saturating_sub(bytes), from.share());
-    // In a balanced cluster this saves a look at every store for every region.
-    if !must_shed(from) && (left <= bounds.least || cluster.is_hot(report)) {
+    let old = region.peer_on(source)?;
+    let may_help =
+        || !cluster.is_hot(report) && bounds.may_help(cluster, (region, &old), bytes, left);
+    if !must_shed(from) && !may_help() {
         return None;
     }
-    let old = region.peer_on(source)?;
     if !cluster.has_desired_peers(region) || !cluster.is_region_healthy_except(report, Some(&old)) {
         return None;
     }

@@ -3,6 +3,8 @@
 //! New peers are placed apart from the start. This checker handles regions that were placed
 //! earlier: before another zone existed, or before location labels were configured.
 
+use kiva_base::StoreId;
+
 use crate::cluster::ClusterView;
 use crate::operator::OperatorPlan;
 use crate::regions::RegionHeartbeat;
@@ -12,9 +14,8 @@ use crate::regions::RegionHeartbeat;
 pub fn locations(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<OperatorPlan> {
     let region = &report.region;
     // Checked first, because this function runs for every heartbeat.
-    if cluster.locations_for(region).has_no_levels()
-        || !cluster.region_labels.allow_balancing(&region.range)
-    {
+    let locations = cluster.locations_for(region);
+    if locations.has_no_levels() || !cluster.region_labels.allow_balancing(&region.range) {
         return None;
     }
     if !cluster.has_desired_peers(region) || !cluster.is_region_healthy(report) {
@@ -22,8 +23,12 @@ pub fn locations(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Oper
     }
     let moves = region.peers.iter().filter_map(|old| {
         let now = cluster.shared_locations(region, old, old.store);
-        // Most peers are alone in their zone, and no store could be better.
-        if now.iter().all(|count| *count == 0) {
+        // Most peers are alone in their zone, or would be no more so in another one. Then there is
+        // no need to look at every store.
+        let is_emptier = |it: &StoreId| cluster.shared_locations(region, old, *it)[0] < now[0];
+        let has_emptier_zone =
+            || locations.outer_domains().is_none_or(|zones| zones.iter().any(is_emptier));
+        if now[0] == 0 || now[1..].iter().all(|count| *count == 0) && !has_emptier_zone() {
             return None;
         }
         let store = cluster.select_store(report, Some(old), old.role)?;

@@ -25,6 +25,8 @@ pub struct Locations {
     labels: Arc<BTreeMap<StoreId, Vec<(String, String)>>>,
     /// Names of the location labels, the outermost first.
     levels: Arc<[String]>,
+    /// One store of each failure domain of the outermost level; `None` if that is unknown.
+    domains: Option<Arc<[StoreId]>>,
 }
 
 /// Number of other peers at the same location per level, outermost first. Smaller is better.
@@ -36,19 +38,34 @@ impl Locations {
         labels: &[String],
         stores: impl IntoIterator<Item = (&'a StoreId, &'a StoreView)>,
     ) -> Self {
-        let all = stores.into_iter().map(|(id, it)| (*id, it.labels())).collect();
-        Self { labels: Arc::new(all), levels: labels.into() }
+        let all = BTreeMap::from_iter(stores.into_iter().map(|(id, it)| (*id, it.labels())));
+        let domains = labels.first().map(|level| {
+            let by_domain = all.iter().map(|(id, labels)| (value(labels, level), *id));
+            BTreeMap::from_iter(by_domain).into_values().collect()
+        });
+        Self { labels: Arc::new(all), levels: labels.into(), domains }
     }
 
     /// Returns the locations of the same stores by other location labels.
     #[must_use]
     pub fn with_levels(&self, levels: Arc<[String]>) -> Self {
-        Self { labels: self.labels.clone(), levels }
+        let domains = self.domains.clone().filter(|_| levels.first() == self.levels.first());
+        Self { labels: self.labels.clone(), levels, domains }
     }
 
     /// Returns the labels of a store.
     pub fn labels(&self, store: StoreId) -> &[(String, String)] {
         self.labels.get(&store).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the value of a store's label; `None` if it is missing or empty.
+    pub fn label(&self, store: StoreId, name: &str) -> Option<&str> {
+        value(self.labels(store), name)
+    }
+
+    /// Returns one store of each failure domain of the outermost level, if they are known.
+    pub fn outer_domains(&self) -> Option<&[StoreId]> {
+        self.domains.as_deref()
     }
 
     /// Returns the names of the location labels, the outermost first.

@@ -80,7 +80,7 @@ impl World {
     }
 
     fn patrol(&mut self) -> Vec<Instruction> {
-        self.with(|coordinator, context| coordinator.handle(Event::Patrol, context))
+        self.with(Coordinator::patrol)
     }
 
     fn add(&mut self, region: u64) -> Result<OperatorView, InvalidOperator> {
@@ -151,7 +151,7 @@ fn data_in_transit_counts_on_the_target_store() {
     world.weighs = true;
     let instructions = world.with(|coordinator, context| {
         let mut none = || None;
-        coordinator.handle(Event::Patrol, SchedulingContext { new_peer_id: &mut none, ..context })
+        coordinator.patrol(SchedulingContext { new_peer_id: &mut none, ..context })
     });
     assert_eq!(
         (instructions.len(), world.coordinator.task_operators()),
@@ -190,7 +190,7 @@ fn without_an_id_for_a_peer_the_next_patrol_tries_again() {
     let mut world = World::new(1);
     let instructions = world.with(|coordinator, context| {
         let mut none = || None;
-        coordinator.handle(Event::Patrol, SchedulingContext { new_peer_id: &mut none, ..context })
+        coordinator.patrol(SchedulingContext { new_peer_id: &mut none, ..context })
     });
     assert_eq!(instructions, []);
     assert_eq!(world.coordinator.task_operators(), 0);

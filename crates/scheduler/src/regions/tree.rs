@@ -72,7 +72,7 @@ impl RegionTree {
     }
 
     /// Inserts a new region, which must not overlap others.
-    pub(super) fn insert(&mut self, report: RegionHeartbeat) {
+    pub(super) fn insert(&mut self, report: Arc<RegionHeartbeat>) {
         let id = report.region.id;
         let end = end_key(&report.region.range);
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -85,7 +85,7 @@ impl RegionTree {
         };
         assert!(displaced.is_none(), "region {id} ends where another one does");
         self.by_id.insert(id, slot);
-        self.slots[slot as usize] = Some(Arc::new(report));
+        self.slots[slot as usize] = Some(report);
     }
 
     pub(super) fn remove(&mut self, id: RegionId) -> Option<Arc<RegionHeartbeat>> {

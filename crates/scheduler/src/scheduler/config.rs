@@ -139,7 +139,7 @@ impl Scheduler {
 
     /// Returns the number of running operators that a task has started.
     pub fn running_operators(&self, task: Task) -> usize {
-        self.shared.coordinator().running_operators(task)
+        self.with_coordinator(|it| it.running_operators(task))
     }
 
     /// Returns the placement rules.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kiva_base::{Peer, PeerRole, RegionLoad, StoreId};
+use kiva_base::{KeyRange, Peer, PeerRole, RegionLoad, StoreId};
 use kiva_metrics::{AtomicHistogram, LabelledCounters};
 
 use super::Scheduler;
@@ -20,6 +20,8 @@ pub struct SchedulerCounters {
     pub timestamp_requests: AtomicHistogram,
     /// Saved windows of timestamps.
     pub timestamp_windows: AtomicU64,
+    /// Durations of the lock scans with which rounds of garbage collection advance the safe point.
+    pub gc_rounds: AtomicHistogram,
     /// Accepted region heartbeats by the store of their leader.
     pub region_heartbeats: LabelledCounters<StoreId>,
 }
@@ -90,10 +92,10 @@ impl Scheduler {
     /// Returns the numbers of operators of this term, by description and by `create`, `finish`,
     /// `timeout`, `cancel` or `replace`.
     pub fn operator_events(&self) -> BTreeMap<(&'static str, &'static str), u64> {
-        self.shared.coordinator().events.snapshot()
+        self.with_coordinator(|it| it.events.snapshot())
     }
 
-    /// Looks at all regions. Heartbeats wait only while the list of regions is copied.
+    /// Looks at all regions.
     pub fn region_census(&self) -> RegionCensus {
         let (regions, cluster) = self.regions_with_cluster();
         let mut census = RegionCensus::default();
@@ -118,9 +120,6 @@ impl Scheduler {
     }
 
     fn regions_with_cluster(&self) -> (Vec<Arc<RegionHeartbeat>>, ClusterView) {
-        let shared = &self.shared;
-        let state = shared.state();
-        let cluster = state.cluster(shared.started, shared.clock.now(), shared.flaws);
-        (state.regions().iter().cloned().collect(), cluster)
+        (self.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default(), self.cluster_view())
     }
 }

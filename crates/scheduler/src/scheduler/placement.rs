@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{KeyRange, Moment, PeerId, Region, RegionId, StoreId, Timestamp};
+use kiva_base::{KeyRange, Moment, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
 use super::{Scheduler, StateWriter};
 use crate::cluster::{ClusterView, StoreHealth};
-use crate::coordinator::{Coordinator, Event, OperatorView, PlacementProgress, SchedulingContext};
+use crate::coordinator::{Coordinator, OperatorView, PlacementProgress};
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
 use crate::log_loss::{LogReport, StoreLog};
@@ -47,12 +47,19 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Handles the heartbeat of a region from its leader. Lookups see it at once; it is saved
-    /// within about a second. Returns the next instruction for this leader.
+    /// Handles the heartbeat of a region and waits for placement, as a model of a cluster does.
+    /// Returns the next instruction for this leader.
     pub fn on_region_heartbeat(
         &self,
         report: RegionHeartbeat,
     ) -> Result<Option<Instruction>, RequestError> {
+        self.accept_heartbeat(report)?;
+        Ok(self.place().pop())
+    }
+
+    /// Takes the heartbeat of a region from its leader. Lookups see it at once; it is saved within
+    /// about a second. Returns true if it has news, for which [`place`](Self::place) is due.
+    pub fn accept_heartbeat(&self, report: RegionHeartbeat) -> Result<bool, RequestError> {
         self.check_bootstrapped()?;
         let region = report.region.id;
         let observed = {
@@ -68,19 +75,16 @@ impl Scheduler {
             if self.shared.flaws.has(SchedulerFlaw::AcceptedStaleReport) {
                 state.regions_mut().forget(region);
             }
-            state.regions_mut().observe(report)?
+            let observed = state.regions_mut().observe(report)?;
+            let accepted =
+                state.regions().by_id(region).map(|it| (it.clone(), observed.has_changed));
+            self.shared.placer_mail().heartbeats.extend(accepted);
+            observed
         };
         if let Some(inconsistency) = observed.inconsistency {
             error!(region_id = region.get(), %inconsistency, "inconsistent region heartbeat");
         }
-        // Most heartbeats contain no change. The patrol finds other work for such a region.
-        if !observed.has_changed && !self.shared.coordinator().has_operator(region) {
-            return Ok(None);
-        }
-        let instruction = self.with_context(|coordinator, context| {
-            coordinator.handle(Event::RegionHeartbeat(region), context).pop()
-        });
-        Ok(instruction)
+        Ok(observed.has_changed)
     }
 
     /// Handles the end of the stream on which the leaders of a store send heartbeats.
@@ -154,7 +158,7 @@ impl Scheduler {
                 store_id = store.get(),
                 "store has its earlier Raft log again: keeping its peers"
             );
-            self.shared.coordinator().cancel_removals(store, self.shared.clock.now());
+            self.shared.placer_mail().restored_stores.push(store);
         }
         Ok(log)
     }
@@ -164,7 +168,7 @@ impl Scheduler {
     /// Checks running operators and regions without recent heartbeats, and returns instructions to
     /// push to leaders. Called periodically.
     pub fn patrol(&self) -> Vec<Instruction> {
-        self.with_context(|coordinator, context| coordinator.handle(Event::Patrol, context))
+        self.with_context(Coordinator::patrol)
     }
 
     /// Starts a manual operator, in place of one that a task started. Returns it with the
@@ -210,7 +214,7 @@ impl Scheduler {
     pub fn cancel_operator(&self, region: u64) -> Result<OperatorView, RequestError> {
         let now = self.shared.clock.now();
         let id = RegionId::new(region);
-        let ended = id.and_then(|id| self.shared.coordinator().cancel(id, now));
+        let ended = id.and_then(|id| self.with_coordinator(|it| it.cancel(id, now)));
         ended.ok_or(RequestError::NoOperator(region))
     }
 
@@ -235,7 +239,7 @@ impl Scheduler {
         &self,
         writer: &mut StateWriter,
     ) -> Result<(), LeadershipLost> {
-        let ended = self.shared.coordinator().take_unsaved();
+        let ended = std::mem::take(&mut self.shared.placer_mail().finished);
         if ended.is_empty() {
             return Ok(());
         }
@@ -267,12 +271,12 @@ impl Scheduler {
 
     /// Returns the running operators by region, then the recently finished ones, the last first.
     pub fn operators(&self) -> Vec<OperatorView> {
-        self.shared.coordinator().operators().collect()
+        self.with_coordinator(|it| it.operators().collect())
     }
 
     /// Returns the running operator of a region, or else the last recently finished one.
     pub fn operator_of(&self, region: u64) -> Option<OperatorView> {
-        self.shared.coordinator().operator_of(RegionId::new(region)?)
+        self.with_coordinator(|it| it.operator_of(RegionId::new(region)?))
     }
 
     // Queries.
@@ -316,20 +320,16 @@ impl Scheduler {
         store: Option<StoreId>,
         limit: usize,
     ) -> Vec<Arc<RegionHeartbeat>> {
-        let state = self.shared.state();
-        let is_on_store = |report: &&Arc<RegionHeartbeat>| {
-            store.is_none_or(|id| report.region.peer_on(id).is_some())
-        };
-        let regions = state.regions().iter().filter(is_on_store);
-        match order {
-            RegionOrder::Key => regions.take(limit).cloned().collect(),
-            RegionOrder::Load => {
-                let mut busy: Vec<_> = regions.filter(|it| it.load.keys() > 0).cloned().collect();
-                busy.sort_by_key(|it| Reverse(it.load.keys()));
-                busy.truncate(limit);
-                busy
-            }
+        let is_all_needed = store.is_some() || order == RegionOrder::Load;
+        let needed = if is_all_needed { usize::MAX } else { limit };
+        let mut regions = self.regions(&KeyRange::ALL, needed).unwrap_or_default();
+        regions.retain(|report| store.is_none_or(|id| report.region.peer_on(id).is_some()));
+        if order == RegionOrder::Load {
+            regions.retain(|it| it.load.keys() > 0);
+            regions.sort_by_key(|it| Reverse(it.load.keys()));
         }
+        regions.truncate(limit);
+        regions
     }
 
     /// Returns the health of a store.
@@ -346,7 +346,8 @@ impl Scheduler {
     /// Returns the stores and rules as placement sees them.
     pub fn cluster_view(&self) -> ClusterView {
         let now = self.shared.clock.now();
-        self.shared.state().cluster(self.shared.started, now, self.shared.flaws)
+        let state = self.shared.state();
+        state.cluster(state.regions(), self.shared.started, now, self.shared.flaws)
     }
 
     /// Returns all information about a store.
@@ -402,6 +403,9 @@ impl Scheduler {
         &self,
         writer: &mut StateWriter,
     ) -> Result<(), LeadershipLost> {
+        if self.shared.unloaded().is_some() {
+            return Ok(());
+        }
         let empty: Vec<Store> = {
             let state = self.shared.state();
             // The saved regions may lack the last peers that were added.
@@ -430,22 +434,5 @@ impl Scheduler {
             StoreState::Replaced => Err(RequestError::StoreReplaced(store.id)),
             StoreState::Tombstone => Err(RequestError::StoreTombstone(store.id)),
         }
-    }
-
-    fn with_context<T>(&self, run: impl FnOnce(&mut Coordinator, SchedulingContext<'_>) -> T) -> T {
-        let now = self.shared.clock.now();
-        let state = self.shared.state();
-        let mut coordinator = self.shared.coordinator();
-        // Never saves. When the reserved ids are used up, a later patrol tries again, after a
-        // request or the maintenance has reserved more.
-        let mut ids = || self.shared.ids().allocate(1).and_then(PeerId::new);
-        let context = SchedulingContext {
-            regions: state.regions(),
-            cluster: state.cluster(self.shared.started, now, self.shared.flaws),
-            now,
-            started: self.shared.started,
-            new_peer_id: &mut ids,
-        };
-        run(&mut coordinator, context)
     }
 }

@@ -21,6 +21,10 @@ use crate::upgrade::ClusterNode;
 /// Number of members from which they can outvote one of them. Fewer are joined by the stores.
 const VOTING_MEMBERS_MIN: usize = 3;
 
+/// Number of nodes up to which the report of each store causes a vote, which looks at all of them.
+/// Beyond it the votes of the maintenance suffice.
+const EAGER_VOTERS_MAX: usize = 16;
+
 /// The oracle with the time that it follows.
 ///
 /// Invariant: no window is saved, and so no timestamp allocated, while the time is unsettled.
@@ -82,13 +86,16 @@ impl Scheduler {
             time_ms.is_some_and(|time_ms| *reading_ms < time_ms && !agree(*reading_ms, time_ms))
         };
         let behind_ms = report.wall_ms.filter(|it| !report.is_leader && is_behind(it));
-        let mut reports = self.node_reports();
-        let is_doubtful = behind_ms.is_some_and(|reading_ms| {
-            reports.get(&node).is_none_or(|previous| !previous.confirms(reading_ms, now))
-        });
+        let mut reports = self.shared.node_reports.lock().expect(POISONED);
+        let previous = reports.get(&node).filter(|it| now.since(it.at) < NODE_REPORT_AGE_MAX);
+        let is_doubtful = behind_ms
+            .is_some_and(|reading_ms| previous.is_none_or(|it| !it.confirms(reading_ms, now)));
         reports.insert(node, ReceivedReport { report, at: now, is_doubtful });
+        let is_one_of_few = reports.len() <= EAGER_VOTERS_MAX;
         drop(reports);
-        self.vote_on_time();
+        if is_one_of_few || time_ms.is_none() || matches!(node, ClusterNode::Member(_)) {
+            self.vote_on_time();
+        }
         self.is_time_settled().then(|| self.time_ms())
     }
 

@@ -51,12 +51,16 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/hotspot/stores", get(boxed(stores)))
 }
 
+async fn all_regions(service: &SchedulerService) -> Result<Vec<Arc<RegionHeartbeat>>, HttpError> {
+    Ok(service.blocking(|it| it.regions(&KeyRange::ALL, usize::MAX)).await?)
+}
+
 async fn all(State(service): State<SchedulerService>) -> ListResponse {
-    Ok(list(service.scheduler().regions(&KeyRange::ALL, usize::MAX)?))
+    Ok(list(all_regions(&service).await?))
 }
 
 async fn count(State(service): State<SchedulerService>) -> HttpResult {
-    let all = service.scheduler().regions(&KeyRange::ALL, usize::MAX)?;
+    let all = all_regions(&service).await?;
     Ok(Json(json!({ "count": all.len() })))
 }
 
@@ -88,7 +92,9 @@ async fn on_store(
             );
         }
     };
-    let mut found = service.scheduler().list_regions(RegionOrder::Key, Some(store), usize::MAX);
+    let mut found = service
+        .blocking(move |it| it.list_regions(RegionOrder::Key, Some(store), usize::MAX))
+        .await;
     found.retain(|report| report.region.peer_on(store).is_some_and(|peer| is_wanted(report, peer)));
     Ok(list(found))
 }
@@ -181,7 +187,7 @@ async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) 
 }
 
 async fn empty(State(service): State<SchedulerService>) -> ListResponse {
-    let mut all = service.scheduler().regions(&KeyRange::ALL, usize::MAX)?;
+    let mut all = all_regions(&service).await?;
     all.retain(|report| is_empty(report));
     Ok(list(all))
 }

@@ -222,7 +222,7 @@ async fn remove_bundle(State(service): Service, Path(group): Path<String>, uri: 
 async fn replicated(State(service): Service, uri: Uri) -> HttpResult {
     let query = UrlQuery::of(&uri)?;
     let range = hex_range(query.text("startKey"), query.text("endKey"))?;
-    let progress = match service.scheduler().placement_progress(&range) {
+    let progress = match service.blocking(move |it| it.placement_progress(&range)).await {
         PlacementProgress::Replicated => "REPLICATED",
         PlacementProgress::InProgress => "INPROGRESS",
         PlacementProgress::Pending => "PENDING",

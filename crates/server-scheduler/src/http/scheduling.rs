@@ -9,7 +9,7 @@ use axum::{Json, Router};
 use kiva_scheduler::config::Task;
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind, OperatorStatus};
-use kiva_scheduler::{RequestError, ScheduleConfig};
+use kiva_scheduler::{RequestError, ScheduleConfig, Scheduler};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -46,27 +46,30 @@ fn operator_to_json(view: &OperatorView) -> Value {
     })
 }
 
-fn running_operators(service: &SchedulerService) -> Vec<OperatorView> {
-    let mut all = service.scheduler().operators();
+fn running_operators(scheduler: &Scheduler) -> Vec<OperatorView> {
+    let mut all = scheduler.operators();
     all.retain(|view| view.status == OperatorStatus::Running);
     all
 }
 
 async fn operators(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
     UrlQuery::of(&uri)?.refuse("kind")?;
-    Ok(Json(running_operators(&service).iter().map(operator_to_json).collect()))
+    Ok(Json(service.blocking(running_operators).await.iter().map(operator_to_json).collect()))
 }
 
 async fn cancel_operators(State(service): State<SchedulerService>) -> Json<Value> {
-    for view in running_operators(&service) {
-        // It may have finished meanwhile.
-        let _ = service.scheduler().cancel_operator(view.operator.region.get());
-    }
+    let cancel = |scheduler: &Scheduler| {
+        for view in running_operators(scheduler) {
+            // It may have finished meanwhile.
+            let _ = scheduler.cancel_operator(view.operator.region.get());
+        }
+    };
+    service.blocking(cancel).await;
     Json("All pending operators are canceled.".into())
 }
 
 async fn operator(State(service): State<SchedulerService>, Path(region): Path<u64>) -> Json<Value> {
-    let found = service.scheduler().operator_of(region);
+    let found = service.blocking(move |it| it.operator_of(region)).await;
     Json(found.as_ref().map(operator_to_json).into())
 }
 
@@ -74,7 +77,7 @@ async fn cancel_operator(
     State(service): State<SchedulerService>,
     Path(region): Path<u64>,
 ) -> HttpResult {
-    service.scheduler().cancel_operator(region)?;
+    service.blocking(move |it| it.cancel_operator(region)).await?;
     Ok(Json("The pending operator is canceled.".into()))
 }
 
@@ -109,8 +112,8 @@ async fn add_operator(
     };
     let region = request.region_id.or(request.source_region_id).unwrap_or_default();
     let store = request.store_id.or(request.to_store_id).unwrap_or_default();
-    let (_, instruction) =
-        service.scheduler().add_operator(ManualOperator { kind, region, store })?;
+    let wanted = ManualOperator { kind, region, store };
+    let (_, instruction) = service.blocking(move |it| it.add_operator(wanted)).await?;
     if let Some(instruction) = instruction {
         service.send_instruction(instruction);
     }

@@ -90,9 +90,8 @@ impl MemberPort {
         }
         let mut term = self.term();
         let (leads, route) = match leader {
-            KnownLeader::Local(answers) => {
+            KnownLeader::Loading(answers) => {
                 let (trigger, shutdown) = runtime::shutdown();
-                let scheduler = answers.scheduler.clone();
                 let etcd = shared.etcd.clone();
                 let dialer = shared.dialer.clone();
                 let version = shared.reported_version.clone();
@@ -101,14 +100,20 @@ impl MemberPort {
                 let routes = service.clone().into_routes();
                 let port_service = PortService::new(routes, http::routes(service));
                 term.streams = Some(trigger).filter(|_| !term.is_over);
-                (Some(scheduler), LeaderRoute::Local(port_service))
+                (None, LeaderRoute::Loading(port_service))
+            }
+            KnownLeader::Local(answers) => {
+                let LeaderRoute::Loading(port_service) = shared.route.borrow().clone() else {
+                    unreachable!("a term begins with loading");
+                };
+                (Some(answers.scheduler), LeaderRoute::Local(port_service))
             }
             KnownLeader::Remote(leader) => {
                 (None, LeaderRoute::Remote(address_lookup(&shared.engine, leader)))
             }
             KnownLeader::Unknown => (None, no_leader(shared.me, &shared.engine)),
         };
-        if leads.is_none() {
+        if matches!(route, LeaderRoute::Remote(_) | LeaderRoute::NoLeader(_)) {
             term.streams = None;
         }
         drop(term);
@@ -128,7 +133,9 @@ impl MemberPort {
             }
             let why = match &*changes.borrow() {
                 LeaderRoute::NoLeader(why) => why.clone(),
-                LeaderRoute::Local(_) | LeaderRoute::Remote(_) => continue,
+                LeaderRoute::Local(_) | LeaderRoute::Loading(_) | LeaderRoute::Remote(_) => {
+                    continue;
+                }
             };
             tracing::warn!(%why, "the scheduler has no leader");
             let _ = changes.wait_for(|route| !is_without_leader(route)).await.map(drop);

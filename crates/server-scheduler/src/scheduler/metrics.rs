@@ -106,6 +106,8 @@ fn write_gc(scheduler: &Scheduler, out: &mut MetricsText) {
     let progress = scheduler.gc_progress();
     out.gauge("kiva_gc_safe_point_age_seconds", "Time for which old versions are kept now.")
         .sample(&[], progress.safe_point_age.as_secs());
+    out.histogram("kiva_gc_round_duration_seconds", "Searches for locks below a new safe point.")
+        .seconds(&[], &scheduler.counters().gc_rounds.snapshot());
     out.gauge("kiva_gc_stalled", "1 if the GC safe point has been held for too long.")
         .sample(&[], u8::from(progress.is_stalled));
 }

@@ -191,7 +191,7 @@ impl Cluster for SchedulerService {
         let Some(report) = found.flatten() else {
             return Ok(Response::new(DescribeRegionResponse { header, ..Default::default() }));
         };
-        let operator = self.scheduler.operator_of(request.region_id);
+        let operator = self.blocking(move |it| it.operator_of(request.region_id)).await;
         let operator = operator.map(|view| self.operator(&view));
         let found = wire::describe_region_to_wire(&report, operator);
         Ok(Response::new(DescribeRegionResponse { header, ..found }))
@@ -209,7 +209,7 @@ impl Cluster for SchedulerService {
         };
         let limit = (request.limit as usize).min(REGIONS_LISTED_MAX);
         let store = StoreId::new(request.store_id);
-        let found = self.scheduler().list_regions(order, store, limit);
+        let found = self.blocking(move |it| it.list_regions(order, store, limit)).await;
         let regions =
             found.iter().map(|report| wire::describe_region_to_wire(report, None)).collect();
         Ok(Response::new(ListRegionsResponse { header: self.header(), regions }))
@@ -276,9 +276,8 @@ impl Cluster for SchedulerService {
     ) -> Served<AddOperatorResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        let started = wire::manual_operator_from_wire(&request)
-            .map_err(RequestError::from)
-            .and_then(|wanted| self.scheduler.add_operator(wanted));
+        let wanted = wire::manual_operator_from_wire(&request).map_err(RequestError::from);
+        let started = self.blocking(|it| it.add_operator(wanted?)).await;
         let (header, started) = self.respond(started)?;
         let operator = started.map(|(view, instruction)| {
             if let Some(instruction) = instruction {
@@ -295,7 +294,7 @@ impl Cluster for SchedulerService {
     ) -> Served<ListOperatorsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        let mut all = self.scheduler.operators();
+        let mut all = self.blocking(|it| it.operators()).await;
         if !request.with_finished {
             all.retain(|view| view.status == Progress::Running);
         }
@@ -309,7 +308,8 @@ impl Cluster for SchedulerService {
     ) -> Served<AddOperatorResponse> {
         let CancelOperatorRequest { header, region_id } = request.into_inner();
         self.check(&header)?;
-        let (header, ended) = self.respond(self.scheduler.cancel_operator(region_id))?;
+        let ended = self.blocking(move |it| it.cancel_operator(region_id)).await;
+        let (header, ended) = self.respond(ended)?;
         let operator = ended.map(|view| self.operator(&view).encode());
         Ok(Response::new(AddOperatorResponse { header, operator }))
     }
@@ -331,7 +331,8 @@ impl Cluster for SchedulerService {
     ) -> Served<ExplainRegionResponse> {
         let DescribeRegionRequest { header, region_id } = request.into_inner();
         self.check(&header)?;
-        let (header, lines) = self.respond(self.scheduler.explain_region(region_id))?;
+        let lines = self.blocking(move |it| it.explain_region(region_id)).await;
+        let (header, lines) = self.respond(lines)?;
         Ok(Response::new(ExplainRegionResponse { header, lines: lines.unwrap_or_default() }))
     }
 
@@ -342,7 +343,7 @@ impl Cluster for SchedulerService {
             Some(change) => self.change_config(change).await,
             None => Ok(()),
         };
-        self.respond_with_config(changed)
+        self.respond_with_config(changed).await
     }
 
     async fn advance_timestamp(
@@ -472,14 +473,13 @@ impl SchedulerService {
     }
 
     /// Response with the current settings, unless the change was refused.
-    fn respond_with_config(&self, changed: Result<(), Error>) -> Served<Ways> {
+    async fn respond_with_config(&self, changed: Result<(), Error>) -> Served<Ways> {
         let (header, changed) = self.respond(changed)?;
-        let config = changed.map(|()| {
-            let policy = self.scheduler.config();
-            let rules = self.scheduler.rules();
-            wire::config_to_wire(&policy, &rules, |task| self.scheduler.running_operators(task))
+        let config = self.blocking(move |it| {
+            let running = |task| it.running_operators(task);
+            changed.map(|()| wire::config_to_wire(&it.config(), &it.rules(), running))
         });
-        Ok(Response::new(Ways { header, ..config.unwrap_or_default() }))
+        Ok(Response::new(Ways { header, ..config.await.unwrap_or_default() }))
     }
 
     fn operator(&self, view: &OperatorView) -> OperatorInfo {

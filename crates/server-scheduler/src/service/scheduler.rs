@@ -35,8 +35,8 @@
 //!    peers, down or pending peers change, and once a minute. `leader`, `region` with epoch and
 //!    `term` are required. During joint consensus a peer may have the role `IncomingVoter` or
 //!    `DemotingVoter`, and no operator step is sent.
-//! 5. *Operator steps* arrive on the stream with the latest heartbeat from the leader's store: as a
-//!    response or unsolicited, at most one per region, repeated until a heartbeat shows the result.
+//! 5. *Operator steps* arrive on the stream with the latest heartbeat from the leader's store, at
+//!    most one per region, repeated until a heartbeat shows the result.
 //!    Each has `region_id`, `region_epoch`, `target_peer` and one of:
 //!
 //!    | field | action of the leader |
@@ -91,7 +91,7 @@ use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::call_deadline::client_timeout;
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
-use kiva_server_rpc::runtime::Shutdown;
+use kiva_server_rpc::runtime::{Shutdown, blocking};
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
@@ -199,6 +199,15 @@ impl SchedulerService {
     /// Scheduler behind the services.
     pub fn scheduler(&self) -> &Scheduler {
         &self.scheduler
+    }
+
+    /// Runs a call that waits for placement or visits all regions, off the thread of the timestamps.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Scheduler) -> T + Send + 'static,
+    ) -> T {
+        let scheduler = self.scheduler.clone();
+        blocking(move || call(&scheduler)).await
     }
 
     /// Opener of connections to the other processes of the cluster.
@@ -588,7 +597,7 @@ impl Pd for SchedulerService {
         self.check(&request.header)?;
         let header = self.header();
         // A response without a description means that there is no operator.
-        let found = self.scheduler.operator_of(request.region_id);
+        let found = self.blocking(move |it| it.operator_of(request.region_id)).await;
         Ok(Response::new(match found {
             None => GetOperatorResponse { header, ..Default::default() },
             Some(view) => GetOperatorResponse {

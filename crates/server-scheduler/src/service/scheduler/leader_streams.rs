@@ -109,13 +109,10 @@ impl LeaderStreams {
 
 impl StreamRegistration {
     /// Takes the heartbeat of a region, and wakes the lookups that wait for one.
-    pub(crate) fn on_heartbeat(
-        &self,
-        report: RegionHeartbeat,
-    ) -> Result<Option<Instruction>, RequestError> {
-        let instruction = self.stream.on_heartbeat(report)?;
+    pub(crate) fn on_heartbeat(&self, report: RegionHeartbeat) -> Result<(), RequestError> {
+        self.stream.on_heartbeat(report)?;
         self.reported.send_replace(());
-        Ok(instruction)
+        Ok(())
     }
 
     /// Waits for the next instruction on this stream.

@@ -24,7 +24,8 @@ pub(super) async fn start(service: &SchedulerService, ids: &[u64], group: &str) 
         }
     };
     let _ = timeout(SCATTER_WAIT_MAX, all_ready).await;
-    let started = service.scheduler.scatter(&regions, group);
+    let group = group.to_owned();
+    let started = service.blocking(move |it| it.scatter(&regions, &group)).await;
     let percentage = (started.len() * 100).checked_div(ids.len()).unwrap_or(100);
     let instructions = started.into_iter().filter_map(|(_, instruction)| instruction);
     for instruction in instructions {

@@ -124,8 +124,8 @@ pub(super) fn ends_stream(error: Error) -> Status {
     }
 }
 
-/// Processes region heartbeats and sends instructions to their leaders: in the response if one is
-/// due, or unsolicited later. A refused heartbeat is answered with its error.
+/// Processes region heartbeats and sends instructions to their leaders. A refused heartbeat is
+/// answered with its error.
 pub(super) fn reports(
     service: SchedulerService,
     requests: Streaming<RegionHeartbeatRequest>,
@@ -153,7 +153,7 @@ pub(super) fn reports(
     }))
 }
 
-/// Processes one heartbeat. Returns the instruction for its leader, or the refusal.
+/// Processes one heartbeat. Returns the refusal, if any.
 fn handle_report(
     service: &SchedulerService,
     registration: &StreamRegistration,
@@ -162,8 +162,8 @@ fn handle_report(
     service.check(&request.header)?;
     let report = wire::heartbeat_from_wire(&request).map_err(RequestError::from);
     let handled = report.and_then(|report| registration.on_heartbeat(report));
-    if let Ok(instruction) = handled {
-        return Ok(instruction.map(|instruction| instruction_to_response(service, &instruction)));
+    if handled.is_ok() {
+        return Ok(None);
     }
     let (header, _) = service.respond(handled)?;
     Ok(Some(RegionHeartbeatResponse {

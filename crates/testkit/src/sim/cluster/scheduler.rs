@@ -176,7 +176,7 @@ impl SimScheduler {
         // Clients find the regions before their first elections.
         for region in regions {
             let report = RegionHeartbeat::new(region);
-            self.leader.on_region_heartbeat(report).expect("the region is newer than the first");
+            self.leader.accept_heartbeat(report).expect("the region is newer than the first");
         }
     }
 
@@ -279,9 +279,8 @@ impl SimCluster {
         // A store acts on no refusal: that of an outdated report is routine.
         if let Ok(heartbeat) = wire::heartbeat_from_wire(&report_to_wire(&report))
             && let Some(stream) = self.scheduler.stream(from)
-            && let Ok(Some(instruction)) = stream.heartbeats.on_heartbeat(heartbeat)
         {
-            self.send_instruction(from, &instruction, sim);
+            let _ = stream.heartbeats.on_heartbeat(heartbeat);
         }
         match self.placement.on_report(report, self.time.now()) {
             Ok(step) => {

@@ -2,6 +2,7 @@
 //! leader runs the scheduler.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use kiva_api::placement::VersionReport;
@@ -16,7 +17,7 @@ use kiva_control::member::{
     MemberOptions, MemberPorts,
 };
 use kiva_engine::WriteBatch;
-use kiva_kv::InlinePool;
+use kiva_kv::BlockingPool;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::placement::PlacementCommand;
@@ -37,9 +38,25 @@ const CLUSTER: ClusterId = ClusterId::new(7).expect("not zero");
 /// Region in the clients' reports. No store has it.
 const REPORTED_REGION: RegionId = RegionId::new(1_000).expect("not zero");
 
+/// Delay of the work on a member's pool, and so the time in which a new leader has no regions.
+const POOL_DELAY: Duration = Duration::from_millis(100);
+
 /// Scheduler of a member while it leads.
 #[derive(Clone, Default)]
-pub(super) struct MemberScheduler(Arc<Mutex<Option<LeaderAnswers>>>);
+pub(super) struct MemberScheduler(Arc<Mutex<Option<KnownLeader>>>);
+
+/// Pool whose jobs take time.
+struct SlowPool(SimSpawner, Arc<dyn Clock>);
+
+impl BlockingPool for SlowPool {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        let clock = self.1.clone();
+        self.0.start("pool", async move {
+            clock.sleep(POOL_DELAY).await;
+            job();
+        });
+    }
+}
 
 /// Connections of a member that exchanges only Raft messages with the others.
 pub(super) struct UnreachableMembers;
@@ -107,8 +124,8 @@ pub(super) fn start_member(
     let ident = StoreIdent { cluster: CLUSTER, store, api: ClusterSettings::default().api_version };
     let ports = MemberPorts {
         replica: router.clone(),
-        machine: Arc::new(MachineMonitor::new(clock)),
-        pool: Arc::new(InlinePool),
+        machine: Arc::new(MachineMonitor::new(clock.clone())),
+        pool: Arc::new(SlowPool(spawner.clone(), clock)),
         gc: None,
     };
     let options = MemberOptions { has_etcd: false, ..MemberOptions::default() };
@@ -157,13 +174,7 @@ pub(super) fn removed_member(command: &PlacementCommand) -> Option<StoreId> {
 impl MemberScheduler {
     /// Runs the agent of a member, and follows its leadership.
     pub(super) async fn run(&self, agent: MemberAgent) -> Result<(), MemberError> {
-        let on_leader_change = |leader| {
-            *self.0.lock().ignore_poison() = match leader {
-                KnownLeader::Local(answers) => Some(answers),
-                KnownLeader::Remote(_) | KnownLeader::Unknown => None,
-            };
-        };
-        agent.run(&on_leader_change).await
+        agent.run(&|leader| *self.0.lock().ignore_poison() = Some(leader)).await
     }
 
     /// Like [`Self::run`], for a member that has no reason to stop.
@@ -173,7 +184,17 @@ impl MemberScheduler {
     }
 
     pub(super) fn if_leader(&self) -> Option<LeaderAnswers> {
-        self.0.lock().ignore_poison().clone()
+        let Some(KnownLeader::Local(answers)) = &*self.0.lock().ignore_poison() else {
+            return None;
+        };
+        Some(answers.clone())
+    }
+
+    fn if_loading(&self) -> Option<LeaderAnswers> {
+        let Some(KnownLeader::Loading(answers)) = &*self.0.lock().ignore_poison() else {
+            return None;
+        };
+        Some(answers.clone())
     }
 
     /// Removes a member that lost its disk, as administrators are told to do. If only its peer were
@@ -186,7 +207,8 @@ impl MemberScheduler {
 
     /// Executes a client's request if this member leads.
     pub(super) async fn serve(&self, request: SchedulerCall) -> StoreReply {
-        let Some(LeaderAnswers { scheduler, .. }) = self.if_leader() else {
+        let early = self.if_loading().filter(|_| matches!(request, SchedulerCall::Timestamps(_)));
+        let Some(LeaderAnswers { scheduler, .. }) = early.or_else(|| self.if_leader()) else {
             return StoreReply::Refused;
         };
         let reply = match request {
@@ -205,7 +227,7 @@ impl MemberScheduler {
             SchedulerCall::ReportRegion(version) => {
                 let report = RegionHeartbeat { term: RaftTerm(1), ..region(version) };
                 // A stale report is rejected, which is a valid reply.
-                let _ = scheduler.on_region_heartbeat(report);
+                let _ = scheduler.accept_heartbeat(report);
                 Ok(SchedulerReply::Version(None))
             }
             SchedulerCall::GetRegion => {
