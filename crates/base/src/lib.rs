@@ -52,3 +52,6 @@ pub use range_set::RangeSet;
 pub use region::{Epoch, Peer, PeerRole, Region, RegionLoad};
 pub use timestamp::Timestamp;
 pub use version::{ClusterVersion, Feature, FeatureDisabled};
+
+/// Name of the store label whose value is the zone, such as a data centre.
+pub const ZONE_LABEL: &str = "zone";

@@ -1,6 +1,7 @@
 //! `kiva playground`: a cluster in one process, with real ports on the loopback interface.
 
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -11,7 +12,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::warn_if_unoptimised;
 use kiva_console::tls::TlsPathArgs;
 use kiva_net::Listener;
-use kiva_node::{ClusterListeners, ClusterOptions, ServerCounts, Servers};
+use kiva_node::{ClusterListeners, ClusterOptions, ServerCounts, Servers, ZoneLayout};
 use kiva_server::config::SecurityConfig;
 use tempfile::TempDir;
 
@@ -30,6 +31,10 @@ const STORES_MAX: u16 = 64;
 /// quorum.
 const SCHEDULERS_MAX: u16 = 7;
 
+/// Longest round-trip time between zones, in milliseconds. Beyond it the members' first election
+/// would time out.
+const LATENCY_MS_MAX: u16 = 200;
+
 /// Flags of `kiva playground`.
 #[derive(Debug, Args)]
 #[command(after_help = "Store i, from 0, listens on store-port + i and status-port + i; port 0 \
@@ -41,6 +46,7 @@ Examples:
   kiva playground
   kiva playground --stores 1 --data-dir data
   kiva playground --tls
+  kiva playground --zones 3 --latency 30ms
   kiva playground --port 0 --store-port 0 --status-port 0")]
 pub(crate) struct PlaygroundArgs {
     /// Number of stores [default: 3, or more if the data directory has more]
@@ -49,6 +55,12 @@ pub(crate) struct PlaygroundArgs {
     /// Number of scheduler members: one, three or five [default: 1, or those of the data directory]
     #[arg(long, value_name = "N")]
     schedulers: Option<u16>,
+    /// Spread stores and members over zones a, b, c, …; from three on there are three members
+    #[arg(long, value_name = "N", value_parser = parse_zones)]
+    zones: Option<NonZeroU8>,
+    /// Round-trip time between zones, such as 30ms. It delays replication, not clients
+    #[arg(long, value_name = "TIME", value_parser = parse_latency, requires = "zones")]
+    latency: Option<u16>,
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1")]
     host: IpAddr,
@@ -79,6 +91,17 @@ pub(crate) struct PlaygroundArgs {
     tls: bool,
     #[command(flatten)]
     tls_paths: TlsPathArgs,
+}
+
+fn parse_zones(argument: &str) -> Result<NonZeroU8, String> {
+    let zones = argument.parse().ok().filter(|it: &NonZeroU8| it.get() <= ZoneLayout::ZONES_MAX);
+    zones.ok_or_else(|| format!("expected a number from 1 to {}", ZoneLayout::ZONES_MAX))
+}
+
+fn parse_latency(argument: &str) -> Result<u16, String> {
+    let ms = argument.strip_suffix("ms").and_then(|number| number.trim().parse().ok());
+    let ms = ms.filter(|ms| *ms <= LATENCY_MS_MAX);
+    ms.ok_or_else(|| format!("expected milliseconds such as 30ms, at most {LATENCY_MS_MAX}ms"))
 }
 
 /// Consecutive ports of one flag.
@@ -116,8 +139,13 @@ impl PlaygroundArgs {
     fn check(&self) -> Result<[PortRange; 3], CliError> {
         let found = self.data_dir.as_deref().map(ServerCounts::of).transpose();
         let found = found.map_err(exit::from_cluster_open)?.unwrap_or_default();
-        let schedulers = self.schedulers.unwrap_or(found.schedulers.max(1));
-        let stores = self.stores.unwrap_or(found.stores.max(STORES_DEFAULT));
+        let zones = self.zones.map_or(1, |zones| u16::from(zones.get()));
+        let members = if found.schedulers == 0 && zones >= 3 { 3 } else { found.schedulers.max(1) };
+        let schedulers = self.schedulers.unwrap_or(members);
+        let stores = self.stores.unwrap_or(found.stores.max(STORES_DEFAULT).max(zones));
+        if (1..zones).contains(&stores) {
+            return Err(CliError::usage(format!("{zones} zones need at least {zones} --stores")));
+        }
         if !(1..=SCHEDULERS_MAX).contains(&schedulers) {
             return Err(CliError::usage(format!(
                 "--schedulers must be at least 1, at most {SCHEDULERS_MAX}"
@@ -224,7 +252,10 @@ impl RunningPlayground {
             stores: for_clients(listeners.stores),
             statuses: for_clients(listeners.statuses),
         };
-        let servers = Servers::start(&path, options, listeners).map_err(exit::from_cluster_open)?;
+        let latency_ms = args.latency.unwrap_or_default();
+        let zones = args.zones.map(|zones| ZoneLayout { zones, latency_ms });
+        let servers = Servers::start_in_zones(&path, options, listeners, zones);
+        let servers = servers.map_err(exit::from_cluster_open)?;
         // After the log of the start, in which nobody would see it.
         warn_if_unoptimised("playground");
         // The servers go on, because a recovery needs them.
@@ -349,9 +380,14 @@ mod tests {
 
     #[test]
     fn impossible_combinations_are_explained() {
-        for flags in
-            ["--schedulers 0", "--schedulers 8", "--stores 0", "--stores 65", "--host 0.0.0.0"]
-        {
+        for flags in [
+            "--schedulers 0",
+            "--schedulers 8",
+            "--stores 0",
+            "--stores 65",
+            "--host 0.0.0.0",
+            "--zones 3 --stores 2",
+        ] {
             let failure = check(flags).expect_err(flags);
             assert_eq!(failure.status, ExitStatus::Usage, "{flags}");
         }

@@ -56,6 +56,9 @@ pub(crate) struct SchedulerArgs {
     /// Labels of stores that keep replicas apart, the outermost first, unless the cluster has some
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     location_labels: Option<Vec<String>>,
+    /// Zone of this member, as in the label `zone` of stores
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
     /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -83,6 +86,7 @@ impl SchedulerArgs {
             initial_cluster: self.initial_cluster.or(file.initial_cluster),
             join: self.join.or(file.join),
             location_labels: self.location_labels.or(file.location_labels),
+            zone: self.zone.or(file.zone),
             ..file
         };
         let security = self.security.merge(security)?;

@@ -98,6 +98,7 @@ mod rollback;
 mod scan;
 mod scan_stream;
 
+mod nearest;
 mod region_request;
 
 pub mod consistency_check;
@@ -155,7 +156,6 @@ pub use scheduler::SchedulerClient;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
 
-use self::cleanups::Cleanups;
 use self::region_request::ClientCore;
 use grpc::probe::no_scheduler_found;
 use rpc::SchedulerCallError;
@@ -239,14 +239,11 @@ impl Client {
     /// Under API version 2 it asks the scheduler for the id of the keyspace; otherwise it sends no
     /// request.
     pub async fn with_ports(ports: Ports, options: Options) -> Result<Self, ConnectError> {
-        Self::with_cleanups(ports, options, Cleanups::default()).await
+        let core = Self::open_core(ports, options).await?;
+        Ok(Self { core: Arc::new(core) })
     }
 
-    async fn with_cleanups(
-        ports: Ports,
-        options: Options,
-        cleanups: Cleanups,
-    ) -> Result<Self, ConnectError> {
+    async fn open_core(ports: Ports, options: Options) -> Result<ClientCore, ConnectError> {
         let mut core = ClientCore::new(ports.clone(), &options, 0);
         if options.api_version == ApiVersion::V2 {
             let mut retry = core.retry_state(options.timeout);
@@ -257,8 +254,7 @@ impl Client {
                 .map_err(SchedulerError::from)?;
             core = ClientCore::new(ports, &options, id);
         }
-        core.cleanups = cleanups;
-        Ok(Self { core: Arc::new(core) })
+        Ok(core)
     }
 
     /// Returns a client for another API version and keyspace, over the same connections. The
@@ -268,21 +264,27 @@ impl Client {
         api_version: ApiVersion,
         keyspace: &str,
     ) -> Result<Self, ConnectError> {
+        let options = Options { api_version, keyspace: keyspace.to_owned(), ..self.options() };
+        let mut core = Self::open_core(self.ports(), options).await?;
+        core.cleanups = self.core.cleanups.clone();
+        core.place = self.core.place.clone();
+        Ok(Self { core: Arc::new(core) })
+    }
+
+    fn ports(&self) -> Ports {
         let core = &self.core;
-        let ports = Ports {
+        Ports {
             stores: core.stores.clone(),
             scheduler: core.scheduler.clone(),
             clock: core.clock.clone(),
             spawn: core.spawn.clone(),
-        };
-        let options = Options {
-            api_version,
-            keyspace: keyspace.to_owned(),
-            timeout: core.timeout,
-            commit_modes: core.commit_modes,
-            ..Options::default()
-        };
-        Self::with_cleanups(ports, options, core.cleanups.clone()).await
+        }
+    }
+
+    /// Returns the options that a client over the same ports inherits.
+    fn options(&self) -> Options {
+        let ClientCore { timeout, commit_modes, .. } = *self.core;
+        Options { timeout, commit_modes, ..Options::default() }
     }
 
     /// Waits until the transactions that have ended are rid of their locks, which happens in the

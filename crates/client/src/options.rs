@@ -59,7 +59,8 @@ pub enum Wire {
 ///
 /// A [`Snapshot`](crate::Snapshot) returns the same data in each case: everything committed up to
 /// its timestamp. The options differ in latency and in the distribution of load. If a replica
-/// cannot answer, the leader is asked.
+/// cannot answer, the leader is asked. [`Client::in_zone`](crate::Client::in_zone) makes the choice
+/// among replicas a near one instead of a random one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ReadFrom {
     /// Leader of the region: one round trip, and all the load on one store.

@@ -23,6 +23,7 @@ use crate::cleanups::Cleanups;
 use crate::error::{GaveUp, RawError, RetryCause, SchedulerError, TxnReadError};
 use crate::keyspace::KeyCodec;
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, UNREACHABLE_FOR};
+use crate::nearest::ClientPlace;
 use crate::options::{CommitModes, Options, ReadFrom};
 use crate::region_cache::{RecoveryAction, RegionCache, Route, recovery_action};
 use crate::resolved_txns::ResolvedTxns;
@@ -69,7 +70,9 @@ pub(crate) struct ClientCore {
     pub(crate) timeout: Duration,
     /// Default commit protocols of a transaction.
     pub(crate) commit_modes: CommitModes,
-    jitter: Jitter,
+    /// Place whose replicas are preferred.
+    pub(crate) place: Option<ClientPlace>,
+    pub(crate) jitter: Jitter,
 }
 
 /// Retry state of one command.
@@ -169,6 +172,7 @@ impl ClientCore {
             cleanups: Cleanups::default(),
             timeout: options.timeout,
             commit_modes: options.commit_modes,
+            place: None,
             jitter: Jitter::new(options.seed),
         }
     }

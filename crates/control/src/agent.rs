@@ -18,7 +18,7 @@ use kiva_kv::{BlockingPool, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::Space;
 use kiva_raftstore::flaw::StoreFlaws;
-use kiva_raftstore::snapshot::SnapshotDir;
+use kiva_raftstore::snapshot::{RateOverride, SnapshotDir};
 use kiva_scheduler::Store;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 
@@ -50,6 +50,8 @@ pub struct StoreAgent {
     pub pool: Arc<dyn BlockingPool>,
     /// True while the scheduler drains this store.
     pub is_draining: Arc<AtomicBool>,
+    /// Rate limit of snapshots that the scheduler has set, for the transport.
+    pub snapshot_rate: RateOverride,
     /// Settings.
     pub options: AgentOptions,
 }

@@ -69,7 +69,10 @@ impl LeaderAnswers {
         let scheduler = &self.scheduler;
         // First, because it refuses unknown nodes, whose clocks must not count.
         scheduler.on_version_report(node, versions)?;
+        let config = scheduler.config();
         Ok(NodeVerdict {
+            election_timeout: config.election_timeout,
+            snapshot_rate: config.snapshot_rate,
             time_ms: scheduler.on_node_report(node, machine).unwrap_or(0),
             cluster_version: Some(scheduler.cluster_version()),
             is_draining: matches!(node, ClusterNode::Store(id) if scheduler.is_draining(id)),

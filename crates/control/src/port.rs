@@ -115,4 +115,8 @@ pub struct NodeVerdict {
     pub cluster_version: Option<ClusterVersion>,
     /// True while the scheduler drains the store.
     pub is_draining: bool,
+    /// Shortest election timeout, where that exceeds the store's own.
+    pub election_timeout: std::time::Duration,
+    /// Rate limit of snapshots in bytes per second, in place of the store's own.
+    pub snapshot_rate: Option<std::num::NonZeroU64>,
 }

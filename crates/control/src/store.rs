@@ -176,6 +176,7 @@ pub fn open(
         disk_space: data.disk_space,
         pool,
         is_draining: Arc::default(),
+        snapshot_rate: Default::default(),
         options: options.agent,
     };
     Ok(ConnectedStore { replicas, executor, importer, agent })

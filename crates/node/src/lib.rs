@@ -16,8 +16,10 @@ mod cluster;
 mod options;
 mod runtime;
 mod servers;
+mod zones;
 
 pub use cluster::Cluster;
 pub use kiva_server::config::Config;
 pub use options::{ClusterOptions, OwnedSetting};
 pub use servers::{ClusterListeners, ClusterOpenError, ServerCounts, Servers};
+pub use zones::ZoneLayout;

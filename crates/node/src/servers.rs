@@ -18,6 +18,7 @@ use kiva_server_store::store::{self, RunningStore, StoreStartError};
 
 use crate::options::{ClusterOptions, OwnedSetting};
 use crate::runtime::run_all;
+use crate::zones::ZoneLayout;
 
 /// Errors that prevent a cluster from opening or from a clean stop.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +98,7 @@ pub struct Servers {
     stores: BTreeMap<usize, (Arc<ShutdownTrigger>, RunningStore)>,
     /// Settings of all stores, with the directory of the cluster.
     store_template: StoreConfig,
+    zones: Option<ZoneLayout>,
     schedulers: Vec<RunningScheduler>,
     schedulers_trigger: Arc<ShutdownTrigger>,
 }
@@ -112,6 +114,16 @@ impl Servers {
         path: &Path,
         options: &ClusterOptions,
         listeners: ClusterListeners,
+    ) -> Result<Self, ClusterOpenError> {
+        Self::start_in_zones(path, options, listeners, None)
+    }
+
+    /// Starts the servers like [`Servers::start`], in zones if there is a layout.
+    pub fn start_in_zones(
+        path: &Path,
+        options: &ClusterOptions,
+        listeners: ClusterListeners,
+        zones: Option<ZoneLayout>,
     ) -> Result<Self, ClusterOpenError> {
         options.validate()?;
         let ClusterListeners { schedulers, members, stores, statuses } = listeners;
@@ -129,8 +141,9 @@ impl Servers {
         let (schedulers_trigger, stop_schedulers) = shutdown();
         let schedulers_trigger = Arc::new(schedulers_trigger);
 
+        let template = options.scheduler();
         let schedulers =
-            start_schedulers(&options.scheduler(), path, schedulers, members, &stop_schedulers)?;
+            start_schedulers(&template, zones, path, schedulers, members, &stop_schedulers)?;
         let addresses = schedulers.iter().map(|member| member.address().to_string()).collect();
         let store_template = StoreConfig {
             data_dir: path.to_owned(),
@@ -140,7 +153,7 @@ impl Servers {
         store_template.warn_of_memory(stores.len() as u64);
         // Dropped after an error, which stops the servers that have started.
         let mut servers =
-            Self { stores: BTreeMap::new(), store_template, schedulers, schedulers_trigger };
+            Self { stores: BTreeMap::new(), store_template, zones, schedulers, schedulers_trigger };
         let mut statuses = statuses.into_iter();
         for (position, listener) in stores.into_iter().enumerate() {
             servers.start_store(position, listener, statuses.next())?;
@@ -187,11 +200,14 @@ impl Servers {
         listener: Listener,
         status: Option<Listener>,
     ) -> Result<&RunningStore, ClusterOpenError> {
-        let config = StoreConfig {
+        let mut config = StoreConfig {
             data_dir: self.store_template.data_dir.join(format!("store-{position}")),
             addr: address(&listener)?,
             ..self.store_template.clone()
         };
+        if let Some(zones) = self.zones {
+            zones.place_store(position, &mut config);
+        }
         let (trigger, stop) = shutdown();
         let store = store::run(&config, listener, status, stop)?;
         Ok(&self.stores.entry(position).or_insert((Arc::new(trigger), store)).1)
@@ -323,6 +339,7 @@ fn incomplete(path: &Path, reason: String) -> ClusterOpenError {
 /// Starts all members in parallel, because they wait for each other while a cluster is created.
 fn start_schedulers(
     template: &SchedulerConfig,
+    zones: Option<ZoneLayout>,
     path: &Path,
     listeners: Vec<Listener>,
     members: Vec<Listener>,
@@ -335,7 +352,7 @@ fn start_schedulers(
     let mut starts = Vec::new();
     for (position, (listener, peers)) in listeners.into_iter().zip(members).enumerate() {
         let name = scheduler_name(position);
-        let config = SchedulerConfig {
+        let mut config = SchedulerConfig {
             data_dir: path.join(&name),
             name,
             addr: address(&listener)?,
@@ -343,6 +360,9 @@ fn start_schedulers(
             initial_cluster: Some(all.join(",")),
             ..template.clone()
         };
+        if let Some(zones) = zones {
+            zones.place_member(position, &mut config);
+        }
         let shutdown = shutdown.clone();
         starts.push(move || scheduler::run(&config, listener, peers, shutdown));
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::config::{Config, ReadMode};
+use crate::config::{Config, ConfigError, ReadMode};
 use crate::entry::Payload;
 use crate::error::{
     CampaignError, OpenError, ProposeError, Proposed, QuiesceError, ReadError, TransferError,
@@ -202,6 +202,18 @@ impl Node {
     /// group need not agree on this.
     pub fn forgo_lease(&mut self) {
         self.state.forgoes_lease = true;
+    }
+
+    /// Changes [`Config::election_ticks`]. The members of a group may do so at different times,
+    /// because the length of leases stays.
+    pub fn set_election_ticks(&mut self, election_ticks: u32) -> Result<(), ConfigError> {
+        let config = Config { election_ticks, ..self.state.config.clone() };
+        config.check()?;
+        self.state.config = config;
+        if let Role::Follower(follower) = &mut self.role {
+            follower.set_timeout(self.state.draw_timeout());
+        }
+        Ok(())
     }
 
     /// Changes the limits of [`Config`] on entries in memory, for groups that share a budget.

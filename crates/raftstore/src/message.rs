@@ -80,6 +80,8 @@ pub enum StoreMsg {
     Placement(PlacementCommand),
     /// A timestamp that the scheduler has allocated after this moment.
     Timestamp(Moment, Timestamp),
+    /// Sets the shortest election timeout, where that exceeds the one of the options.
+    ElectionTimeout(std::time::Duration),
     /// Envelopes that belong to no peer, to be sent.
     Send(Vec<Envelope>),
     /// Requests the status of a peer.

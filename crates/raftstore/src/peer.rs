@@ -469,6 +469,11 @@ impl PeerFsm {
         }
     }
 
+    /// Changes the election timeout, to no less than that with which the peer was opened.
+    pub(crate) fn set_election_ticks(&mut self, ticks: u32) {
+        self.node.set_election_ticks(ticks).expect("the lease fits into a longer timeout");
+    }
+
     /// Advances the peer by the tick of this nominal moment. A follower's election timer runs only
     /// if the tick `counts_for_election`.
     pub(crate) fn tick(

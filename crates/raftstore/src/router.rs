@@ -6,6 +6,8 @@
 mod idle;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
@@ -63,6 +65,8 @@ struct Shared {
     loops: Arc<[Mailbox]>,
     clock: Arc<dyn Clock>,
     quota: ProposalQuota,
+    /// Election timeout that the loops were last told.
+    election_timeout_ms: AtomicU64,
 }
 
 /// The local replica of a region.
@@ -95,7 +99,10 @@ impl Router {
         clock: Arc<dyn Clock>,
         quota: ProposalQuota,
     ) -> Self {
-        Self { shared: Arc::new(Shared { store, engine, log, regions, loops, clock, quota }) }
+        let election_timeout_ms = AtomicU64::new(0);
+        let shared =
+            Shared { store, engine, log, regions, loops, clock, quota, election_timeout_ms };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns the id of this store.
@@ -325,6 +332,16 @@ impl Router {
         let loops = self.shared.loops.iter();
         for mailbox in loops {
             mailbox.send(StoreMsg::Timestamp(requested_at, ts));
+        }
+    }
+
+    /// Raises the shortest election timeout of all peers above that of the options; zero undoes it.
+    pub fn set_election_timeout(&self, timeout: Duration) {
+        let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        if self.shared.election_timeout_ms.swap(ms, Ordering::Relaxed) != ms {
+            for mailbox in self.shared.loops.iter() {
+                mailbox.send(StoreMsg::ElectionTimeout(timeout));
+            }
         }
     }
 

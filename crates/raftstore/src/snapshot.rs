@@ -52,7 +52,7 @@ pub use builder::SnapshotBuilder;
 pub use chunk::{Chunk, ChunkError, ChunkKind};
 pub use dir::{ReceivedSnapshot, SnapshotDir, SnapshotInfo};
 pub use install::{WriteMethod, clear, install, subtract};
-pub use rate_limiter::RateLimiter;
+pub use rate_limiter::{RateLimiter, RateOverride};
 pub use reader::SnapshotPairs;
 pub use receiver::{ReceiveError, ReceiveStart, SnapshotReceiver};
 pub(crate) use space::size_estimate;

@@ -34,6 +34,7 @@ mod peers;
 mod recovery;
 mod safe_ts;
 mod slow_disk;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,6 +78,8 @@ use peers::Peers;
 pub struct StoreLoop {
     id: StoreId,
     options: Options,
+    /// Election timeout with which the store has started. Leases depend on it.
+    election_ticks_min: u32,
     engine: Arc<dyn Engine>,
     log: Log,
     regions: RegionRegistry,
@@ -153,6 +156,7 @@ impl StoreLoop {
         let ticks_until_check = options.consistency_check_ticks;
         Self {
             id,
+            election_ticks_min: options.election_ticks,
             options,
             engine,
             log,
@@ -337,6 +341,7 @@ impl StoreLoop {
             }
             StoreMsg::Placement(command) => self.on_placement_command(command),
             StoreMsg::Timestamp(requested_at, ts) => self.on_timestamp(requested_at, ts),
+            StoreMsg::ElectionTimeout(timeout) => self.set_election_timeout(timeout),
             StoreMsg::Send(envelopes) => {
                 self.out.envelopes.extend(envelopes.into_iter().map(|it| (it.to.store, it)));
             }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 pub use kiva_api::placement::StoreHealth;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{DiskHealth, Peer, PeerRole, Region, RegionId, StoreId};
+use kiva_base::{DiskHealth, Peer, PeerRole, Region, RegionId, StoreId, ZONE_LABEL};
 use kiva_raftstore::lost_peers::LostPeers;
 
 use crate::config::{ScheduleConfig, Task};
@@ -268,6 +268,26 @@ impl ClusterView {
         self.config.is_enabled(Task::Load) && report.total_load() >= self.hot_keys_per_s
     }
 
+    /// Returns the place of a store's zone among those for leaders. Lower is better.
+    pub fn zone_rank(&self, store: StoreId) -> usize {
+        self.config.zone_rank(self.locations.label(store, ZONE_LABEL))
+    }
+
+    /// Returns true unless a new peer on `store`, in place of `removed` if given, would share its
+    /// domain at the `isolation-level`.
+    pub fn is_isolated_place(
+        &self,
+        region: &Region,
+        removed: Option<&Peer>,
+        role: PeerRole,
+        store: StoreId,
+    ) -> bool {
+        let mut levels = self.locations.levels().iter();
+        let level = levels.position(|it| Some(it) == self.config.isolation_level.as_ref());
+        let shared = || self.locations.shared_by(store, neighbours(region, removed, role));
+        role == PeerRole::Learner || level.is_none_or(|level| shared()[level] == 0)
+    }
+
     /// Accounts for a leader transfer in later decisions.
     pub(crate) fn move_leader(&mut self, from: StoreId, to: StoreId) {
         if let Some(from) = self.stores.get_mut(&from) {
@@ -339,7 +359,8 @@ impl ClusterView {
     }
 
     /// Selects the store for the next peer of this region, which replaces `removed` if given. The
-    /// store must have no peer of the region and satisfy the rules for this role. Preferred is the
+    /// store must have no peer of the region and satisfy the rules for this role and the
+    /// `isolation-level`. Preferred is the
     /// best isolation of the voters, then the greatest distance to the other peers, then room on
     /// the disk, then the fewest peers for its share, then the least data.
     pub fn select_store(
@@ -356,6 +377,7 @@ impl ClusterView {
         self.stores
             .iter()
             .filter(|(id, store)| store.can_accept_peer() && free(id))
+            .filter(|(id, _)| self.is_isolated_place(region, removed, role, **id))
             .filter(|(id, _)| self.rules_allow(region, removed, role, **id))
             .min_by_key(|&(&id, store)| {
                 let change = VoterChange { added: Some(id), removed: removed.map(|it| it.store) };

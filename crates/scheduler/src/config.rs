@@ -7,6 +7,7 @@ mod overrides;
 mod setting;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,14 @@ pub struct ScheduleConfig {
     pub gc_snapshot_life: Duration,
     /// Owner of garbage collection.
     pub gc_collector: GcCollector,
+    /// Zones for the leaders of the scheduler and of regions, the most preferred first.
+    pub leader_zones: Arc<[String]>,
+    /// Location label at whose level a new voter never shares its domain with another one.
+    pub isolation_level: Option<String>,
+    /// Shortest election timeout of all Raft groups, where that exceeds their own.
+    pub election_timeout: Duration,
+    /// Rate limit of each store's outgoing snapshots in bytes per second, in place of its own.
+    pub snapshot_rate: Option<NonZeroU64>,
     /// Paused tasks.
     pub paused: BTreeSet<Task>,
 }
@@ -60,6 +69,10 @@ impl Default for ScheduleConfig {
             gc_life: GC_LIFE_TIME,
             gc_snapshot_life: GC_SNAPSHOT_LIFE_TIME,
             gc_collector: GcCollector::default(),
+            leader_zones: Arc::default(),
+            isolation_level: None,
+            election_timeout: Duration::ZERO,
+            snapshot_rate: None,
             paused: BTreeSet::new(),
         }
     }
@@ -69,6 +82,12 @@ impl ScheduleConfig {
     /// Returns true unless the task is paused.
     pub fn is_enabled(&self, task: Task) -> bool {
         !self.paused.contains(&task)
+    }
+
+    /// Returns the place of a zone among those for leaders. Lower is better.
+    pub fn zone_rank(&self, zone: Option<&str>) -> usize {
+        let position = self.leader_zones.iter().position(|it| Some(it.as_str()) == zone);
+        position.unwrap_or(self.leader_zones.len())
     }
 
     /// Returns true if the scheduler advances the safe point.

@@ -96,6 +96,20 @@ pub const STORE_DOWN_MS_MIN: u32 = 15_000;
 /// lose another peer.
 pub const STORE_DOWN_MS_MAX: u32 = 24 * 60 * 60 * 1_000;
 
+/// Longest election timeout that can be set, in milliseconds. Clients give up after twice as long.
+pub const ELECTION_TIMEOUT_MS_MAX: u64 = 5_000;
+
+/// Lowest rate of snapshots that can be set, in bytes per second. Below it their receivers would
+/// time out between two chunks.
+pub const SNAPSHOT_RATE_MIN: u64 = 1 << 20;
+
+/// Time for which the scheduler's leader stays before it makes way for a preferred zone. A member
+/// that has handed over for its shutdown is gone by then.
+pub const PREFERRED_LEADER_DELAY: Duration = Duration::from_secs(5);
+
+/// Characters that the scheduler keeps of the zone of a member.
+pub const ZONE_NAME_MAX: usize = 256;
+
 /// Maximum number of peers per region. Each one costs a message per write.
 pub const REPLICAS_MAX: u32 = 9;
 

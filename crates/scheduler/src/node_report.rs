@@ -11,6 +11,8 @@ pub struct NodeReport {
     pub wall_ms: Option<u64>,
     /// True for the report of the leader itself, whose clock has its vote already.
     pub is_leader: bool,
+    /// Zone of a member, if it has one. That of a store is among its labels.
+    pub zone: Option<String>,
     /// Disk on which a write does not finish.
     pub hung_disk: Option<HungDisk>,
     /// Regions whose peer on this store has known no leader since the previous report.

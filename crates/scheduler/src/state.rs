@@ -804,7 +804,8 @@ fn load_range_changes(snapshot: &dyn EngineSnapshot) -> Result<JournalPatch, Sch
     Ok(patch)
 }
 
-fn load_config(
+/// Loads the saved configuration from a snapshot, which may be outdated on a follower.
+pub fn load_config(
     snapshot: &dyn EngineSnapshot,
 ) -> Result<Option<ScheduleConfig>, SchedulerOpenError> {
     let Some(record) = snapshot.get(FAMILY, CONFIG)? else { return Ok(None) };

@@ -39,7 +39,7 @@ pub struct SchedulerConfig {
     /// Number of replicas per region. Default: that of the existing cluster, and 3 for a new one.
     pub replicas: Option<u32>,
     /// Interval of Raft ticks in milliseconds. Default: that of the existing cluster, and 50 for a
-    /// new one. Raise it if the latency between stores exceeds a few milliseconds.
+    /// new one. Elections begin after ten ticks, or after the setting `election-timeout-ms`.
     pub tick_ms: Option<u32>,
     /// Time without heartbeats after which a store counts as down and its peers are replaced, in
     /// milliseconds. Default: 1800000, half an hour. Lower it if failed stores never come back.
@@ -49,6 +49,11 @@ pub struct SchedulerConfig {
     /// smallest, such as `["zone", "host"]`. Default: none. Applies until it is changed with `kiva
     /// ctl config set`.
     pub location_labels: Option<Vec<String>>,
+    /// Zone of this member, as in the label `zone` of stores. Default: none.
+    pub zone: Option<String>,
+    /// Artificial round-trip time of Raft messages between zones in milliseconds, for experiments.
+    /// Default 0.
+    pub zone_latency_ms: u16,
     /// Members that create a cluster together, `NAME=PEERADDR,…`, identical for each of them. Used
     /// only with an empty data directory. Default: this member alone.
     pub initial_cluster: Option<String>,
@@ -84,6 +89,8 @@ impl Default for SchedulerConfig {
             tick_ms: None,
             store_down_ms: None,
             location_labels: None,
+            zone: None,
+            zone_latency_ms: 0,
             initial_cluster: None,
             join: None,
             upgrade_delay_ms: None,

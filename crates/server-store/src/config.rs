@@ -100,6 +100,9 @@ pub struct StoreConfig {
     /// Artificial delay of every sync of the log in microseconds, for benchmarks: with a known
     /// latency of the disk, the number of writes per sync can be calculated. Default 0.
     pub sync_delay_us: u64,
+    /// Artificial round-trip time of Raft messages between zones in milliseconds, for experiments.
+    /// Default 0.
+    pub zone_latency_ms: u16,
     /// Ceilings and keepalive of connections.
     pub connections: ConnectionConfig,
 }
@@ -153,6 +156,7 @@ impl Default for StoreConfig {
             quorum_reads: false,
             slow_query_ms: SLOW_QUERY_MS,
             sync_delay_us: 0,
+            zone_latency_ms: 0,
             connections: ConnectionConfig::default(),
         }
     }

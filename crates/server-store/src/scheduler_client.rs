@@ -300,6 +300,8 @@ impl SchedulerCalls for SchedulerConnection {
             time_ms: answer.time_ms,
             cluster_version,
             is_draining: answer.is_draining,
+            election_timeout: std::time::Duration::from_millis(answer.election_timeout_ms),
+            snapshot_rate: answer.snapshot_bytes_per_second.try_into().ok(),
         })
     }
 }

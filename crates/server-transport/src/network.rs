@@ -28,7 +28,8 @@
 //! gets a report of every outcome.
 //!
 //! Every stream begins with a greeting: a store refuses streams from another cluster, and streams
-//! meant for another store, as they occur when an address is reused.
+//! meant for another store, as they occur when an address is reused. Frames and
+//! snapshots between [zones] are compressed.
 
 mod addresses;
 mod backoff;
@@ -37,6 +38,7 @@ mod queue;
 mod runtime;
 mod service;
 mod snapshot;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -51,7 +53,7 @@ use kiva_net::Dialer;
 use kiva_proto::kivapb::Greeting;
 use kiva_raftstore::limits::{SNAPSHOT_TIMEOUT, SNAPSHOTS_RECEIVING_MAX, SNAPSHOTS_SENDING_MAX};
 use kiva_raftstore::mailbox::Inbox;
-use kiva_raftstore::snapshot::{RateLimiter, SnapshotDir};
+use kiva_raftstore::snapshot::{RateLimiter, RateOverride, SnapshotDir};
 use kiva_raftstore::transport::{Envelope, Lane, OutgoingSnapshot, Transport};
 use kiva_raftstore::wire::size_estimate;
 use kiva_server_rpc::runtime::{Shutdown, Supervisor};
@@ -118,6 +120,10 @@ pub struct TransportOptions {
     pub address: Option<String>,
     /// Value of [`GROUP_HEADER`], for a second Raft group behind the same port. Default: none.
     pub group: Option<&'static str>,
+    /// Zone of this node. Default: none.
+    pub zone: Option<String>,
+    /// Artificial round-trip time of frames between zones, for experiments. Default: none.
+    pub zone_latency: Duration,
     /// Role of the other nodes. Default: stores.
     pub remote_role: RemoteRole,
     /// Capacity of the bulk queue per store, in bytes; envelopes beyond it are dropped. It should
@@ -125,6 +131,8 @@ pub struct TransportOptions {
     pub queue_bytes_max: usize,
     /// Rate limit for all outgoing snapshots together. Default 100 MiB per second.
     pub snapshot_bytes_per_second: Option<NonZeroU64>,
+    /// Rate that replaces it while it is set.
+    pub snapshot_rate: RateOverride,
     /// Concurrent outgoing snapshots. Default 4.
     pub snapshots_sending_max: usize,
     /// Concurrent incoming snapshots. Default 8.
@@ -144,9 +152,12 @@ impl TransportOptions {
             dialer: Dialer::Tcp,
             address: None,
             group: None,
+            zone: None,
+            zone_latency: Duration::ZERO,
             remote_role: RemoteRole::Store,
             queue_bytes_max: PEER_QUEUE_MAX,
             snapshot_bytes_per_second: NonZeroU64::new(SNAPSHOT_BYTES_PER_SECOND),
+            snapshot_rate: RateOverride::default(),
             snapshots_sending_max: SNAPSHOTS_SENDING_MAX,
             snapshots_receiving_max: SNAPSHOTS_RECEIVING_MAX,
             snapshot_stall_max: SNAPSHOT_TIMEOUT,
@@ -217,7 +228,10 @@ impl Network {
             traffic: Arc::default(),
             send_slots: Semaphore::new(options.snapshots_sending_max),
             receive_slots: Semaphore::new(options.snapshots_receiving_max),
-            throttle: Mutex::new(RateLimiter::new(options.snapshot_bytes_per_second)),
+            throttle: Mutex::new(
+                RateLimiter::new(options.snapshot_bytes_per_second)
+                    .with_override(options.snapshot_rate.clone()),
+            ),
             options,
         };
         Ok(Self { shared: Arc::new(shared), _tasks: tasks })
@@ -278,6 +292,7 @@ impl Shared {
             from_store: self.local.store.get(),
             to_store: to.get(),
             from_address: self.options.address.clone().unwrap_or_default(),
+            from_zone: self.options.zone.clone().unwrap_or_default(),
         }
     }
 

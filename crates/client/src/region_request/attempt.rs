@@ -3,7 +3,7 @@
 //! A command goes to the leader of its region. A read may go to any replica ([`ReadFrom`]):
 //!
 //! ```text
-//!  read ─▶ a random replica ─┬─ answers ──────────────────▶ done
+//!  read ─▶ a nearby replica ─┬─ answers ──────────────────▶ done
 //!                            └─ refuses or times out ─▶ the leader
 //! ```
 //!
@@ -55,8 +55,8 @@ impl ClientCore {
         // Locks found by a read are resolved by writes, which use the same retry state.
         if retry.read_from != ReadFrom::Leader
             && command.is_read()
-            && let Some(peer) = self.pick_replica(route)
-            && let Some(store) = self.store_if_known(peer.store, retry).await
+            // Boxed, to keep the futures of all commands small.
+            && let Some((peer, store)) = Box::pin(self.pick_replica(route, retry)).await
         {
             let context = Context { peer, read_from: retry.read_from, ..context.clone() };
             let error = match self.call_store(&store, &context, command, retry).await {
@@ -150,14 +150,6 @@ impl ClientCore {
         if now > due && matches!(result, Ok(_) | Err(CallError::Region(_))) {
             retry.backoff.on_slow_answer(now);
         }
-    }
-
-    /// Picks a random replica whose store is not marked unreachable.
-    fn pick_replica(&self, route: &Route) -> Option<Peer> {
-        let now = self.clock.now();
-        let is_reachable = |peer: &&Peer| !self.regions.is_unreachable(peer.store, now);
-        let peers: Vec<_> = route.region.peers.iter().filter(is_reachable).collect();
-        peers.get(self.jitter.index_below(peers.len())).copied().copied()
     }
 
     /// Returns a store. Asks the scheduler only once, for callers that can do without.

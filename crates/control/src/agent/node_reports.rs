@@ -1,5 +1,5 @@
 //! Reports of a store's versions, its machine and its hints for garbage collection. The answers
-//! have the cluster version, the cluster time, and the state of a drain.
+//! have the cluster version, the cluster time, the state of a drain, and some settings.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -27,8 +27,12 @@ impl StoreAgent {
             were_leaderless = regions;
             let sent = self.clock().now();
             let answer = self.send_node_report(versions, leaderless).await;
+            if let Ok(verdict) = &answer {
+                self.executor.router().set_election_timeout(verdict.election_timeout);
+                self.snapshot_rate.set(verdict.snapshot_rate);
+            }
             // An older leader lacks the call, and knows of no drain.
-            let NodeVerdict { time_ms, cluster_version, is_draining } = answer
+            let NodeVerdict { time_ms, cluster_version, is_draining, .. } = answer
                 .inspect_err(|error| tracing::debug!(%error, "versions not reported"))
                 .unwrap_or_default();
             self.machine.clock.on_cluster_time(time_ms, sent);

@@ -18,7 +18,7 @@ use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL};
 use kiva_scheduler::machine_monitor::MachineMonitor;
 use kiva_scheduler::node_report::NodeReport;
-use kiva_scheduler::state::{load_members, load_version};
+use kiva_scheduler::state::{load_config, load_members, load_version};
 use kiva_scheduler::{Error, RequestError, ScheduleConfig, Scheduler};
 
 use super::bootstrap::{MemberBootstrap, MemberError};
@@ -46,6 +46,8 @@ pub struct FileSettings {
 pub struct MemberOptions {
     /// Settings to apply while this member leads.
     pub settings: FileSettings,
+    /// Zone of the member.
+    pub zone: Option<String>,
     /// Shortest interval between rounds of garbage collection.
     pub gc_interval: Duration,
     /// False if the members never open etcd's group, which only a simulation leaves out.
@@ -54,7 +56,12 @@ pub struct MemberOptions {
 
 impl Default for MemberOptions {
     fn default() -> Self {
-        Self { settings: FileSettings::default(), gc_interval: GC_INTERVAL.start, has_etcd: true }
+        Self {
+            settings: FileSettings::default(),
+            zone: None,
+            gc_interval: GC_INTERVAL.start,
+            has_etcd: true,
+        }
     }
 }
 
@@ -312,13 +319,16 @@ impl MemberAgent {
         }
     }
 
-    /// Follows the cluster version and time. The leader also finishes an upgrade that is due.
+    /// Follows the cluster's version, time and timing. The leader also finishes an upgrade that is due.
     async fn report(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
         let mut in_use = ClusterVersion::OLDEST;
         loop {
             in_use = self.save_version(in_use).await?;
             let versions = VersionReport { binary: ClusterVersion::CURRENT, in_use };
-            let machine = self.ports.machine.report();
+            let config = load_config(&*self.member.engine.snapshot())?;
+            self.groups.set_election_timeout(config.unwrap_or_default().election_timeout);
+            let zone = self.options.zone.clone();
+            let machine = NodeReport { zone, ..self.ports.machine.report() };
             let clock = &self.ports.machine.clock;
             let sent = clock.now();
             let set_time = |ms: Option<u64>| clock.on_cluster_time(ms.unwrap_or(0), sent);

@@ -83,6 +83,13 @@ impl MemberGroups {
         }
     }
 
+    pub(super) fn set_election_timeout(&self, timeout: Duration) {
+        self.scheduler.set_election_timeout(timeout);
+        if let Some(etcd) = self.etcd.get() {
+            etcd.router().set_election_timeout(timeout);
+        }
+    }
+
     /// Adds, announces or updates a member, as the scheduler's leader.
     pub async fn enrol(
         &self,

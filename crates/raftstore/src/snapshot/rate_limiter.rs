@@ -1,6 +1,8 @@
 //! [`RateLimiter`]: bandwidth limit, computed from timestamps without waiting.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kiva_base::Moment;
@@ -15,19 +17,39 @@ const BURST: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct RateLimiter {
     rate: Option<NonZeroU64>,
+    rate_override: RateOverride,
     /// Time when all granted bytes are sent, at the limited rate.
     busy_until: Moment,
+}
+
+/// Rate in bytes per second that replaces that of a limiter while it is set. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct RateOverride(Arc<AtomicU64>);
+
+impl RateOverride {
+    /// Sets the rate, or ends the override.
+    pub fn set(&self, rate: Option<NonZeroU64>) {
+        self.0.store(rate.map_or(0, NonZeroU64::get), Ordering::Relaxed);
+    }
 }
 
 impl RateLimiter {
     /// Creates a limiter; `None` is unlimited.
     pub fn new(bytes_per_second: Option<NonZeroU64>) -> Self {
-        Self { rate: bytes_per_second, busy_until: Moment::default() }
+        let (rate_override, busy_until) = Default::default();
+        Self { rate: bytes_per_second, rate_override, busy_until }
+    }
+
+    /// Follows an override.
+    #[must_use]
+    pub fn with_override(self, rate_override: RateOverride) -> Self {
+        Self { rate_override, ..self }
     }
 
     /// Grants `bytes` and returns the time from which they may be sent: `now` or later.
     pub fn grant(&mut self, bytes: u64, now: Moment) -> Moment {
-        let Some(rate) = self.rate else {
+        let replaced = NonZeroU64::new(self.rate_override.0.load(Ordering::Relaxed));
+        let Some(rate) = replaced.or(self.rate) else {
             return now;
         };
         let saved = Moment::after_start(now.elapsed().saturating_sub(BURST));
@@ -50,6 +72,16 @@ mod tests {
 
     fn limiter(rate: u64) -> RateLimiter {
         RateLimiter::new(NonZeroU64::new(rate))
+    }
+
+    #[test]
+    fn an_override_applies_while_it_is_set() {
+        let rate = RateOverride::default();
+        let mut limiter = RateLimiter::new(None).with_override(rate.clone());
+        rate.set(NonZeroU64::new(1_000));
+        assert_eq!([limiter.grant(2_000, at(0)), limiter.grant(1, at(0))], [at(0), at(2_000)]);
+        rate.set(None);
+        assert_eq!(limiter.grant(1, at(0)), at(0));
     }
 
     /// Covers OPT-snap-rate for sent data: the rate holds over any time, after a burst of a tenth

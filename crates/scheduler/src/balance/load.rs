@@ -182,6 +182,9 @@ fn plan_move(
     let can_lead = |store: &StoreId| {
         cluster.stores.get(store).is_some_and(|store| store.can_lead() && !store.sheds_leaders())
             && cluster.rules_allow_leader(region, *store)
+            && report
+                .leader
+                .is_none_or(|it| cluster.zone_rank(*store) <= cluster.zone_rank(it.store))
     };
     if kind == LoadKind::Read {
         // A leader transfer moves no data, so it is preferred.

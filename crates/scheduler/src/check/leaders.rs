@@ -6,7 +6,8 @@
 //! transfers some of them, for example after a restart, a failure, or when a store joins.
 //!
 //! Administrators can exclude a store from leadership or make it lead as much as possible, and
-//! placement rules can restrict the stores that may lead. Leaders of hot regions are placed by load
+//! placement rules can restrict the stores that may lead. Among the others, `leader-zones` come
+//! before the balance. Leaders of hot regions are placed by load
 //! balancing instead.
 
 use kiva_base::PeerRole;
@@ -28,10 +29,11 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     });
     let candidates = others.filter_map(|peer| {
         let store = cluster.stores.get(&peer.store).filter(|store| store.can_lead())?;
-        Some((store.free_space(), !store.leads_all(), store.weighted_leaders(), peer))
+        let rank = cluster.zone_rank(peer.store);
+        Some(((store.free_space(), !store.leads_all(), rank, store.weighted_leaders()), peer))
     });
-    let (space, is_shared, fewest, to) =
-        candidates.min_by_key(|(space, shared, few, it)| (*space, *shared, *few, it.store))?;
+    let ((space, is_shared, rank, fewest), to) =
+        candidates.min_by_key(|(merits, peer)| (*merits, peer.store))?;
     // Among stores that are all short of space, leaders are balanced as usual.
     let must_move = must_evict_leader(report, cluster) || space < from.free_space();
     if !must_move && space > from.free_space() {
@@ -42,6 +44,10 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     }
     if must_move || from.leads_all() || !is_shared {
         return (must_move || !from.leads_all()).then_some(OperatorPlan::TransferLeader(*to));
+    }
+    let own_rank = cluster.zone_rank(leader.store);
+    if rank != own_rank {
+        return (rank < own_rank).then_some(OperatorPlan::TransferLeader(*to));
     }
     // A difference of 5 % counts as even, because a transfer is not free.
     let most = from.weighted_leaders();

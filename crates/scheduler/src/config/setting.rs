@@ -1,12 +1,14 @@
 //! Settings of the dynamic configuration by name.
 
 use std::fmt::Display;
+use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{GcCollector, ScheduleConfig};
-use crate::limits::{LABELS_MAX, REPLICAS_MAX};
+use crate::limits::{ELECTION_TIMEOUT_MS_MAX, LABELS_MAX, REPLICAS_MAX, SNAPSHOT_RATE_MIN};
 
 /// Setting that can be changed by name.
 pub struct Setting {
@@ -60,7 +62,7 @@ const INITIAL_REPLICAS: &str = "as born";
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 14] = [
         Self {
             name: "store-down-ms",
             about: "time without heartbeats after which the peers of a store are replaced",
@@ -72,13 +74,7 @@ impl Setting {
             about: "location labels that keep replicas apart, the outermost first",
             get: |config| config.location_labels.join(","),
             set: |config, value| {
-                let labels: Vec<_> =
-                    value.split(',').map(|label| label.trim().to_owned()).collect();
-                let is_none = labels.iter().all(String::is_empty);
-                if !is_none && labels.iter().any(String::is_empty) || labels.len() > LABELS_MAX {
-                    return Err(format!("names with commas in between, at most {LABELS_MAX}"));
-                }
-                config.location_labels = if is_none { [].into() } else { labels.into() };
+                config.location_labels = names(value)?;
                 Ok(())
             },
         },
@@ -150,6 +146,44 @@ impl Setting {
                 Ok(())
             },
         },
+        Self {
+            name: "leader-zones",
+            about: "zones for the leaders of the scheduler and of regions, the preferred first",
+            get: |config| config.leader_zones.join(","),
+            set: |config, value| {
+                config.leader_zones = names(value)?;
+                Ok(())
+            },
+        },
+        Self {
+            name: "isolation-level",
+            about: "location label whose value no two voters may share, even for a repair",
+            get: |config| config.isolation_level.clone().unwrap_or_default(),
+            set: |config, value| {
+                config.isolation_level = Some(value.trim().to_owned()).filter(|it| !it.is_empty());
+                Ok(())
+            },
+        },
+        Self {
+            name: "election-timeout-ms",
+            about: "shortest wait for a silent leader, if that is to be more than ten ticks",
+            get: |config| config.election_timeout.as_millis().to_string(),
+            set: |config, value| {
+                let ms = number(value, 0..=ELECTION_TIMEOUT_MS_MAX)?;
+                config.election_timeout = Duration::from_millis(ms);
+                Ok(())
+            },
+        },
+        Self {
+            name: "snapshot-bytes-per-second",
+            about: "rate at which each store sends moved regions; 0 for the limit in its file",
+            get: |config| config.snapshot_rate.map_or(0, NonZeroU64::get).to_string(),
+            set: |config, value| {
+                let rate = || number(value, SNAPSHOT_RATE_MIN..=u64::MAX).map(NonZeroU64::new);
+                config.snapshot_rate = if value == "0" { None } else { rate()? };
+                Ok(())
+            },
+        },
     ];
 
     /// Returns the setting with this name.
@@ -159,10 +193,16 @@ impl Setting {
     }
 
     /// Returns true if the setting can be overridden temporarily. The others would move data when
-    /// they change, and again when they change back; and a client that drives garbage collection
-    /// does so permanently.
+    /// they change, and again when they change back; a client that drives garbage collection does
+    /// so permanently; and members know only the saved election timeout.
     pub fn can_be_temporary(&self) -> bool {
-        !["replicas", "location-labels", "gc-collector"].contains(&self.name)
+        !["replicas", "location-labels", "gc-collector", "election-timeout-ms"].contains(&self.name)
+            && self.is_portable()
+    }
+
+    /// Returns false if the value fits only the zones of this cluster, so that backups leave it out.
+    pub fn is_portable(&self) -> bool {
+        !["leader-zones", "isolation-level"].contains(&self.name)
     }
 
     /// Returns the value in the form that [`ScheduleConfig::set`] accepts.
@@ -181,6 +221,15 @@ impl ScheduleConfig {
             reason,
         })
     }
+}
+
+fn names(value: &str) -> Result<Arc<[String]>, String> {
+    let names = Vec::from_iter(value.split(',').map(|name| name.trim().to_owned()));
+    let is_none = names.iter().all(String::is_empty);
+    if !is_none && names.iter().any(String::is_empty) || names.len() > LABELS_MAX {
+        return Err(format!("names with commas in between, at most {LABELS_MAX}"));
+    }
+    Ok(if is_none { [].into() } else { names.into() })
 }
 
 fn set_ms(setting: &mut Duration, value: &str, least: u64) -> Result<(), String> {
@@ -203,8 +252,8 @@ mod tests {
     #[test]
     fn every_setting_accepts_the_value_it_shows() {
         let mut config = ScheduleConfig::default();
-        let values = ["90000", "zone,host", "5", "2", "0", "4", "77", "60000", "0", "client"];
-        for (setting, value) in Setting::ALL.iter().zip(values) {
+        let values = "90000 zone,host 5 2 0 4 77 60000 0 client b,a zone 2000 8000000";
+        for (setting, value) in Setting::ALL.iter().zip(values.split(' ')) {
             config.set(setting.name, value).unwrap();
             assert_eq!(setting.value(&config), value);
             let same = config.clone();

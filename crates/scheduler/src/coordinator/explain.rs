@@ -118,6 +118,10 @@ fn reason_without_peer(
     if !peers.iter().any(suits) {
         return "the placement rules do not allow one".to_owned();
     }
+    let is_apart = |old| cluster.is_isolated_place(&report.region, Some(old), old.role, id);
+    if !peers.iter().any(is_apart) {
+        return "the isolation-level does not allow one".to_owned();
+    }
     if !peers.iter().any(|old| cluster.equal_places(&report.region, old)(id)) {
         return "it would be closer to the other peers".to_owned();
     }

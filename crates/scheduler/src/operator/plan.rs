@@ -489,6 +489,9 @@ fn evict_leader(
     // A current leader is preferred, for which the step is done without a transfer.
     let successor = voters(report)
         .filter(|peer| peer.id != old.id && cluster.is_reliable(report, peer))
-        .max_by_key(|peer| (cluster.rules_allow_leader(&report.region, peer.store), leads(peer)))?;
+        .max_by_key(|peer| {
+            let is_allowed = cluster.rules_allow_leader(&report.region, peer.store);
+            (is_allowed, leads(peer), std::cmp::Reverse(cluster.zone_rank(peer.store)))
+        })?;
     Some(Some(OperatorStep::EvictLeader { from: old, to: *successor }))
 }

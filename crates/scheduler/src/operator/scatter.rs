@@ -84,7 +84,8 @@ impl ScatterPlanner {
         let leader = candidates.min_by_key(|store| {
             let is_allowed = cluster.rules_allow_leader(&region, *store);
             let is_unwanted = cluster.stores.get(store).is_some_and(|it| it.sheds_leaders());
-            (!is_allowed, is_unwanted, count(&self.leaders, *store), !leads(store), *store)
+            let rank = cluster.zone_rank(*store);
+            (!is_allowed, is_unwanted, rank, count(&self.leaders, *store), !leads(store), *store)
         })?;
         *self.leaders.entry(leader).or_default() += 1;
         for peer in &region.peers {

@@ -58,7 +58,7 @@ impl Scheduler {
         let config = self.saved_config();
         let rules = self.rules();
         let mut add = |kind: &str, name: &str, value| all.insert(format!("{kind}/{name}"), value);
-        for setting in &Setting::ALL {
+        for setting in Setting::ALL.iter().filter(|setting| setting.is_portable()) {
             if setting.value(&config) != setting.value(&ScheduleConfig::default()) {
                 add("setting", setting.name, setting.value(&config).into_bytes());
             }

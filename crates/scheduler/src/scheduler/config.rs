@@ -48,7 +48,9 @@ impl Scheduler {
     /// Changes settings by name, all or none of them. Saves. Ends their temporary overrides.
     pub async fn set_settings(&self, settings: &[(String, String)]) -> Result<(), Error> {
         self.change_config(|config| {
-            settings.iter().try_for_each(|(name, value)| Ok(config.set(name, value)?))
+            let known = config.clone();
+            settings.iter().try_for_each(|(name, value)| config.set(name, value))?;
+            Ok(self.check_zones(&known, config)?)
         })
         .await?;
         let mut state = self.shared.state_mut();

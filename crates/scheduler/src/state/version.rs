@@ -18,6 +18,7 @@ impl StateCommand {
     /// Returns the feature that the records of the command need.
     pub fn feature(&self) -> Option<Feature> {
         match self {
+            Self::PutConfig(config) if has_zone_settings(config) => Some(Feature::ZoneSettings),
             Self::PutConfig(config) => config_feature(config),
             Self::PutRuleGroups(_) | Self::PatchRegionLabels(_) => Some(Feature::RuleGroups),
             Self::PutAuthPolicy(policy) => policy.is_enabled.then_some(Feature::Users),
@@ -26,6 +27,13 @@ impl StateCommand {
             _ => None,
         }
     }
+}
+
+fn has_zone_settings(config: &ScheduleConfig) -> bool {
+    !config.leader_zones.is_empty()
+        || config.isolation_level.is_some()
+        || !config.election_timeout.is_zero()
+        || config.snapshot_rate.is_some()
 }
 
 /// Returns the feature of a configuration that version 1 would refuse as a whole.

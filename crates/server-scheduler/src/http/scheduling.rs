@@ -260,6 +260,7 @@ fn replication(service: &SchedulerService) -> Value {
     json!({
         "max-replicas": scheduler.replicas(),
         "location-labels": scheduler.config().location_labels.join(","),
+        "isolation-level": scheduler.config().isolation_level.unwrap_or_default(),
         "enable-placement-rules": "true",
     })
 }

@@ -247,6 +247,8 @@ impl<'a> MemberStart<'a> {
                 address: Some(self.member.config.peer_address.clone()),
                 supervisor: self.stop.supervisor().clone(),
                 remote_role: RemoteRole::Member,
+                zone: self.config.zone.clone(),
+                zone_latency: Duration::from_millis(self.config.zone_latency_ms.into()),
                 ..TransportOptions::new(random_seed())
             },
             placement: NoScheduler,
@@ -287,7 +289,8 @@ impl<'a> MemberStart<'a> {
             labels: self.config.location_labels.clone(),
             upgrade_delay: Duration::from_millis(delay_ms.into()),
         };
-        let options = MemberOptions { settings, ..MemberOptions::default() };
+        let zone = self.config.zone.clone();
+        let options = MemberOptions { settings, zone, ..MemberOptions::default() };
         member::open(self.member.clone(), ident, ports, options)
     }
 

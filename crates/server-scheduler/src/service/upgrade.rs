@@ -1,5 +1,6 @@
 //! Calls of `kivapb.Cluster` for rolling upgrades.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
@@ -37,6 +38,8 @@ impl SchedulerService {
             // A refusal has the version too.
             cluster_version: self.scheduler.cluster_version().0,
             is_draining: verdict.is_draining,
+            election_timeout_ms: verdict.election_timeout.as_millis() as u64,
+            snapshot_bytes_per_second: verdict.snapshot_rate.map_or(0, NonZeroU64::get),
         })
     }
 

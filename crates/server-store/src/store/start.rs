@@ -272,6 +272,9 @@ impl<'a> StoreStart<'a> {
                 address: Some(store.info.address.clone()),
                 supervisor: self.shutdown.supervisor().clone(),
                 snapshot_bytes_per_second: self.config.snapshot_bytes_per_second.try_into().ok(),
+                snapshot_rate: agent.snapshot_rate.clone(),
+                zone: self.config.labels.get(kiva_base::ZONE_LABEL).cloned(),
+                zone_latency: Duration::from_millis(self.config.zone_latency_ms.into()),
                 snapshots_receiving_max: self.memory.snapshots_receiving_max(),
                 // Twice the windows of all regions, which adapt to a burst only with the next tick.
                 queue_bytes_max: PEER_QUEUE_MAX.max(2 * entry_memory_max),

@@ -9,7 +9,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
@@ -27,6 +27,7 @@ use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::queue::TransportQueue;
 use super::service::STOPPING;
+use super::zones::{COMPRESSION_HEADER, compress};
 use crate::limits::{CONTROL_QUEUE_MAX, GREETING_TIMEOUT};
 
 /// Lanes to a store, and the signals for the task that sends them.
@@ -44,6 +45,8 @@ pub(super) struct LinkLane {
     queue: Arc<TransportQueue>,
     /// Channel of the stream, while that is open.
     channel: Mutex<Option<Http2Channel>>,
+    /// True while the receiver of that stream asks for compression.
+    compresses: Arc<AtomicBool>,
 }
 
 /// Reasons why a link is down.
@@ -95,6 +98,11 @@ impl StoreLink {
         }
     }
 
+    /// Returns true if the store asks for compression.
+    pub(super) fn compresses(&self) -> bool {
+        self.control.compresses.load(Ordering::Relaxed)
+    }
+
     /// Waits until a lane has something to send.
     async fn wait_for_envelopes(&self) {
         poll_fn(|context| match self.control.queue.poll_not_empty(context) {
@@ -118,7 +126,8 @@ impl StoreLink {
 
 impl LinkLane {
     fn new(bytes_max: usize) -> Self {
-        Self { queue: Arc::new(TransportQueue::new(bytes_max)), channel: Mutex::default() }
+        let (channel, compresses) = Default::default();
+        Self { queue: Arc::new(TransportQueue::new(bytes_max)), channel, compresses }
     }
 
     /// Queues envelopes with their sizes for the link's task. Returns the number of dropped ones.
@@ -139,6 +148,7 @@ impl LinkLane {
     fn close(&self) {
         self.queue.clear();
         *self.channel() = None;
+        self.compresses.store(false, Ordering::Relaxed);
     }
 
     fn channel(&self) -> MutexGuard<'_, Option<Http2Channel>> {
@@ -272,13 +282,22 @@ async fn run_stream(
     let channel = connect(&shared.options.dialer, address);
     let mut client = PeersClient::new(channel.clone());
     let traffic = shared.traffic.clone();
-    let frames = lane.queue.open(shared.greeting(link.store)).inspect(move |sent| {
+    let compresses = lane.compresses.clone();
+    let frames = lane.queue.open(shared.greeting(link.store)).map(move |mut sent| {
+        if compresses.load(Ordering::Relaxed) {
+            (sent.frame, sent.is_compressed) = compress(sent.frame);
+        }
         traffic.sent.fetch_add(sent.frame.len() as u64, Ordering::Relaxed);
+        sent
     });
     // The call includes connecting, which has deadlines of its own.
     let call = client.frames(shared.request(frames));
     let call = timeout(kiva_net::OPEN_TIME_MAX + GREETING_TIMEOUT, call);
-    let mut answers = call.await.map_err(|_| LinkError::Timeout)??.into_inner();
+    let response = call.await.map_err(|_| LinkError::Timeout)??;
+    let (header, lz4) = COMPRESSION_HEADER;
+    let is_asked = response.metadata().get(header).is_some_and(|value| value == lz4);
+    lane.compresses.store(is_asked, Ordering::Relaxed);
+    let mut answers = response.into_inner();
     *lane.channel() = Some(channel);
     on_accepted();
     while answers.message().await?.is_some() {}

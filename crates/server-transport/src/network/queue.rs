@@ -150,7 +150,7 @@ impl Stream for Frames {
         }
         loop {
             if let Some(frame) = self.ready.pop_front() {
-                return Poll::Ready(Some(FramesRequest { greeting: None, frame }));
+                return Poll::Ready(Some(FramesRequest { frame, ..Default::default() }));
             }
             match self.queue.poll_take(self.number, context) {
                 Poll::Pending => return Poll::Pending,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -18,9 +19,11 @@ use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::{Shutdown, blocking};
 use tokio::time::timeout;
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
+use super::zones::{COMPRESSION_HEADER, DelayLine, decompress};
 use crate::limits::{GREETING_TIMEOUT, LINK_TIMEOUT};
 
 /// Message of the refusal while all slots for incoming snapshots are taken.
@@ -51,7 +54,7 @@ impl PeersService {
         let greeting =
             greeting.ok_or_else(|| Status::invalid_argument("a stream begins with a greeting"))?;
         let local = self.shared.local;
-        let Greeting { cluster_id, from_store, to_store, from_address } = greeting;
+        let Greeting { cluster_id, from_store, to_store, from_address, .. } = greeting;
         if cluster_id != local.cluster.get() || to_store != local.store.get() {
             return Err(Status::failed_precondition(format!(
                 "store {to_store} of cluster {cluster_id} is called, this is store {} of \
@@ -66,18 +69,28 @@ impl PeersService {
 
     /// Delivers frames until the sender ends the stream, this store shuts down, or a frame is
     /// malformed.
-    async fn receive(mut self, mut frames: Streaming<FramesRequest>) -> Result<(), Status> {
+    async fn receive(
+        mut self,
+        mut frames: Streaming<FramesRequest>,
+        mut delayed: DelayLine,
+    ) -> Result<(), Status> {
         loop {
             let message = tokio::select! {
                 biased;
                 () = self.shutdown.requested() => return Err(shutting_down()),
+                envelopes = delayed.next() => {
+                    self.shared.inbox.deliver(envelopes);
+                    continue;
+                }
                 message = frames.message() => message?,
             };
-            let Some(FramesRequest { frame, .. }) = message else { return Ok(()) };
+            let Some(FramesRequest { frame, is_compressed, .. }) = message else { return Ok(()) };
             self.shared.traffic.received.fetch_add(frame.len() as u64, Ordering::Relaxed);
-            let envelopes = decode_frame(frame)
+            let envelopes = decode_frame(decompress(frame, is_compressed)?)
                 .map_err(|error| Status::invalid_argument(format!("malformed frame: {error}")))?;
-            self.shared.inbox.deliver(envelopes);
+            if let Some(envelopes) = delayed.hold(envelopes) {
+                self.shared.inbox.deliver(envelopes);
+            }
         }
     }
 
@@ -131,6 +144,7 @@ impl PeersService {
             message = timeout(self.shared.options.snapshot_stall_max, chunks.message()) => message,
         };
         match message.map_err(|_| Status::deadline_exceeded("no chunk in time"))?? {
+            Some(it) if it.is_compressed => blocking(|| decompress(it.chunk, true)).await,
             Some(message) => Ok(message.chunk),
             None => Err(Status::data_loss("the chunks ended before the end of the snapshot")),
         }
@@ -145,13 +159,22 @@ impl Peers for PeersService {
     ) -> Result<Response<BoxStream<FramesResponse>>, Status> {
         let mut frames = request.into_inner();
         let first = first(frames.message()).await?;
+        let options = &self.shared.options;
+        let zone = first.greeting.as_ref().map(|it| &it.from_zone).filter(|it| !it.is_empty());
+        let is_distant = zone.zip(options.zone.as_ref()).is_some_and(|(theirs, own)| theirs != own);
+        let delay = if is_distant { options.zone_latency / 2 } else { Duration::ZERO };
         let (from, address) = self.check_greeting(first.greeting)?;
         self.shared.mark_reachable(from, address);
-        let receiving = self.clone().receive(frames);
+        let receiving = self.clone().receive(frames, DelayLine::new(delay));
         // The response headers are sent at once; the frames are read while the response body is
         // pending.
         let answer = async move { receiving.await.map(|()| FramesResponse {}) };
-        Ok(Response::new(Box::pin(stream::once(answer))))
+        let mut response = Response::<BoxStream<_>>::new(Box::pin(stream::once(answer)));
+        if is_distant {
+            let (header, lz4) = COMPRESSION_HEADER;
+            response.metadata_mut().insert(header, MetadataValue::from_static(lz4));
+        }
+        Ok(response)
     }
 
     async fn send_snapshot(

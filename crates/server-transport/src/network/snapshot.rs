@@ -26,6 +26,7 @@ use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::link::LinkError;
 use super::service::NO_FREE_SLOT;
+use super::zones::compress;
 use crate::limits::{LINK_TIMEOUT, SNAPSHOT_SPOOL_DELAY, SNAPSHOT_WAIT_MAX, SNAPSHOT_WAIT_MIN};
 
 /// Number of chunks that the rate limiter has granted and that wait for the connection.
@@ -35,7 +36,7 @@ const CHUNKS_AHEAD: usize = 1;
 const CHUNKS_BUFFERED_MAX: u64 = 8;
 
 /// Destination of a requested chunk.
-type ChunkReply = oneshot::Sender<Bytes>;
+type ChunkReply = oneshot::Sender<SendSnapshotRequest>;
 
 /// Reasons why a snapshot was not delivered.
 #[derive(Debug, thiserror::Error)]
@@ -171,11 +172,13 @@ async fn attempt(
     let first = SendSnapshotRequest {
         greeting: Some(shared.greeting(to)),
         envelope: envelope.ok_or(SnapshotError::Malformed)?,
-        chunk: Bytes::new(),
+        ..Default::default()
     };
     let (reader, reads) = sync_channel(1);
     let spool = SnapshotSpool::new(builder, &shared.snapshot_dir);
-    let reading = blocking(move || read_chunks(spool, &reads));
+    let compresses = shared.links().get(&to).is_some_and(|link| link.compresses());
+    let encode = if compresses { compress } else { |chunk| (chunk, false) };
+    let reading = blocking(move || read_chunks(spool, &reads, encode));
     let sending = async {
         let forwarding = send_chunks(shared, &activity, first, reader, messages);
         tokio::try_join!(async { Ok(reading.await?) }, forwarding)
@@ -200,7 +203,11 @@ async fn attempt(
 
 /// Reads each chunk on request, and spools the others while none comes. Ends early when the
 /// receiver is gone.
-fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result<(), EngineError> {
+fn read_chunks(
+    mut spool: SnapshotSpool,
+    reads: &Receiver<ChunkReply>,
+    encode: fn(Bytes) -> (Bytes, bool),
+) -> Result<(), EngineError> {
     let mut is_spooling = false;
     let mut taken = 0;
     loop {
@@ -216,7 +223,9 @@ fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result
             Ok(reply) => {
                 let Some(chunk) = spool.next_chunk()? else { return Ok(()) };
                 taken += 1;
-                let _ = reply.send(chunk.encoded().clone());
+                let (chunk, is_compressed) = encode(chunk.encoded().clone());
+                let _ =
+                    reply.send(SendSnapshotRequest { chunk, is_compressed, ..Default::default() });
             }
             Err(RecvTimeoutError::Timeout) => is_spooling = spool.read_ahead()?,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -243,15 +252,15 @@ async fn send_chunks(
             // The receiver has ended the call; its response contains the reason.
             return Ok(());
         }
-        let Ok(chunk) = next.await else { return Ok(()) };
+        let Ok(next) = next.await else { return Ok(()) };
         let now = shared.clock.now();
         let granted = {
             let mut throttle = shared.throttle.lock().ignore_poison();
-            throttle.grant(chunk.len() as u64, now)
+            throttle.grant(next.chunk.len() as u64, now)
         };
         if granted > now {
             shared.clock.sleep(granted.since(now)).await;
         }
-        message = SendSnapshotRequest { chunk, ..Default::default() };
+        message = next;
     }
 }

@@ -181,7 +181,7 @@ fn a_store_of_another_cluster_is_refused() {
 async fn call(two: &Node, greeting: Option<Greeting>, frames: Vec<Bytes>) -> Code {
     let mut client = PeersClient::connect(format!("http://{}", two.address)).await.unwrap();
     let hello = FramesRequest { greeting, ..Default::default() };
-    let frames = frames.into_iter().map(|frame| FramesRequest { greeting: None, frame });
+    let frames = frames.into_iter().map(|frame| FramesRequest { frame, ..Default::default() });
     let requests: Vec<_> = std::iter::once(hello).chain(frames).collect();
     let mut answers = match client.frames(stream::iter(requests)).await {
         Ok(answers) => answers.into_inner(),
