@@ -19,6 +19,7 @@ const ROOTS: &[&str] = &[
     "v3lockpb.proto",
     "keyspacepb.proto",
     "kivapb.proto",
+    "kivapb/backups.proto",
     "kivapb/changes.proto",
     "kivapb/raw_snapshot.proto",
     "kivapb/recovery.proto",

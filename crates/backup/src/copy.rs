@@ -1,24 +1,27 @@
 //! Copies of pairs and changes into the data files of a backup or a log segment.
 
+mod part;
+
 use std::pin::pin;
 
 use futures_util::future::select;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::{Clock, Timestamp};
 use kiva_client::RawSnapshot;
-use kiva_client::feed::{ChangeScan, KeyVersion};
 use kiva_client::rpc::RegionOrder;
 
 use crate::checkpoint::CopiedFiles;
-use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
-use crate::job::{Attempts, BackupJob};
+use crate::job::BackupJob;
 use crate::journal_gap::check_complete;
 use crate::limits::SNAPSHOT_RENEW_INTERVAL;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, FORMAT};
-use crate::read::{PairReader, ScanTask};
-use crate::record::{BackupRecord, CommitWindow, VersionInterval, pair_hash};
+use crate::read::ScanTask;
+use crate::record::CommitWindow;
 use crate::scope::{BackupScope, DataKind, DataSet};
+use crate::task::{BackupTask, TaskResult};
+pub(crate) use part::CopyPart;
+use part::CopySource;
 
 /// Description of the files to write.
 pub(crate) struct CopyOrder<'a> {
@@ -103,7 +106,7 @@ impl BackupJob<'_> {
             |set: &DataSet| set.kind == DataKind::Txn && order.kind != BackupKind::Full;
         // Changes are few: a file for each region would be tiny.
         let parts_max =
-            |set: &DataSet| if has_changes(set) { self.concurrency } else { usize::MAX };
+            |set: &DataSet| if has_changes(set) { self.tasks_at_once() } else { usize::MAX };
         let folder = start.summary.name();
         let is_raw_done = order.raw.is_none() && start.summary.raw_timestamp.is_some();
         self.progress.begin_transfer("copying", self.bytes_left(&start).await);
@@ -115,50 +118,76 @@ impl BackupJob<'_> {
                 tasks.extend(copied.missing(set, &range).into_iter().map(task));
             }
         }
+        // Log segments are small, and a key may have several records there.
+        let is_dispatched = self.dispatcher.is_some() && order.kind != BackupKind::Log;
+        let probe =
+            if is_dispatched { Some(self.location.put_probe(&folder).await?) } else { None };
         let copy_task = async |task: &ScanTask| {
-            let set = &sets[task.set];
-            let mut writer = DataFileWriter::new(self.location, &folder);
-            if has_changes(set) {
-                let after = order.unchanged_until;
-                let until = order.window.until;
-                let scan = task.client.scan_changes(task.range.clone(), after, until);
-                let scan = if has_journal { scan.without_import_check() } else { scan };
-                self.copy_changes(
-                    task.set,
-                    scan.with_old_values(),
-                    order.kind,
-                    &mut writer,
-                    &copied,
-                )
-                .await?;
-            } else {
-                let mut reader = match (&set.kind, &order.raw) {
-                    (DataKind::Raw(cf), Some(raw)) => PairReader::of_snapshot(self, task, cf, raw),
-                    (kind, _) => PairReader::new(self, task, kind, order.window.until),
-                };
-                while let Some(page) = reader.next().await? {
-                    writer.add(&page).await?;
-                    copied.add(self, task.set, writer.take_files()).await?;
+            let set = DataSet { range: task.range.clone(), ..sets[task.set].clone() };
+            let until = order.window.until;
+            let source = match &order.raw {
+                _ if has_changes(&set) => {
+                    let window = CommitWindow { after: order.unchanged_until, until };
+                    CopySource::Changes { window, kind: order.kind, has_journal }
                 }
-            }
-            copied.add(self, task.set, writer.finish().await?).await
+                Some(raw) if set.kind != DataKind::Txn => {
+                    CopySource::of_snapshot(&raw.for_client(&task.client), &set.range)
+                }
+                _ => CopySource::Pairs(until),
+            };
+            let part = CopyPart { set, folder: folder.clone(), source };
+            self.copy_part(task, part, probe.as_deref(), &copied).await
         };
         let copy_tasks = |is_raw: bool| {
             let chosen =
                 tasks.iter().filter(move |it| is_raw != (sets[it.set].kind == DataKind::Txn));
             stream::iter(chosen)
                 .map(&copy_task)
-                .buffer_unordered(self.concurrency)
+                .buffer_unordered(self.tasks_at_once())
                 .try_collect::<()>()
         };
         if order.raw.is_none() {
             copied.begin_checkpoints(self.clock().now());
         }
         // Raw keys come first, because their snapshot takes space and does not survive a restart.
-        with_snapshot(self.clock(), order.raw.as_ref(), copy_tasks(true)).await?;
-        copied.begin_checkpoints(self.clock().now());
-        copy_tasks(false).await?;
-        Ok(copied)
+        let mut done = with_snapshot(self.clock(), order.raw.as_ref(), copy_tasks(true)).await;
+        if done.is_ok() {
+            copied.begin_checkpoints(self.clock().now());
+            done = copy_tasks(false).await;
+        }
+        if is_dispatched {
+            self.location.remove_probe(&folder).await;
+        }
+        done.map(|()| copied)
+    }
+
+    /// Copies a part file by file: on the stores if there is a probe for them, and they can.
+    async fn copy_part(
+        &self,
+        task: &ScanTask,
+        mut part: CopyPart,
+        probe: Option<&str>,
+        copied: &CopiedFiles,
+    ) -> Result<(), BackupError> {
+        while let Some(probe) = probe {
+            let order = BackupTask::Copy { part: part.clone(), probe: probe.to_owned() };
+            let result = self.dispatch(&task.client, part.set.range.start(), &order).await?;
+            let Some(TaskResult { files, has_more, .. }) = result else { break };
+            let last = files.last().filter(|_| has_more);
+            let rest = last.and_then(|last| part.set.range.split_at(last.range.end()));
+            copied.add(self, task.set, files).await?;
+            let Some((_, rest)) = rest else { return Ok(()) };
+            part.set.range = rest;
+        }
+        let _slot = self.slots.acquire().await;
+        let mut copy = self.begin_copy(&task.client, &part).await?;
+        loop {
+            let (files, has_more) = copy.next().await?;
+            copied.add(self, task.set, files).await?;
+            if !has_more {
+                return Ok(());
+            }
+        }
     }
 
     /// Estimates the bytes to copy from the sizes of the regions, if all their keys are copied.
@@ -193,36 +222,6 @@ impl BackupJob<'_> {
             key_id: self.location.key().map(|key| key.id()),
         }
     }
-
-    async fn copy_changes(
-        &self,
-        set: usize,
-        mut scan: ChangeScan,
-        kind: BackupKind,
-        writer: &mut DataFileWriter<'_>,
-        copied: &CopiedFiles,
-    ) -> Result<(), BackupError> {
-        let mut encoder = ChangeEncoder { kind, newer: None };
-        let mut attempts = Attempts::default();
-        loop {
-            let page = match scan.next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => return writer.add(encoder.newer.as_slice()).await,
-                Err(error) => {
-                    self.pause_or_fail(error.into(), &mut attempts).await?;
-                    continue;
-                }
-            };
-            attempts = Attempts::default();
-            let values = page
-                .iter()
-                .flat_map(|it| [Some(&it.key.0), it.value.as_ref(), it.old_value.as_ref()]);
-            self.throttle(values.flatten().map(|bytes| bytes.len()).sum()).await;
-            let records: Vec<_> = page.into_iter().filter_map(|it| encoder.push(it)).collect();
-            writer.add(&records).await?;
-            copied.add(self, set, writer.take_files()).await?;
-        }
-    }
 }
 
 /// Renews a snapshot while `work` runs, and then releases it.
@@ -242,32 +241,4 @@ pub(crate) async fn with_snapshot<T>(
     let (result, _) = select(pin!(work), pin!(renewals)).await.factor_first();
     snapshot.release().await;
     result
-}
-
-/// Converter of versions to records. Versions come by key, the newest first.
-struct ChangeEncoder {
-    kind: BackupKind,
-    /// Record of the previous version, which is not complete before the next one is known.
-    newer: Option<BackupRecord>,
-}
-
-impl ChangeEncoder {
-    /// Adds a version, and returns the record that is complete now.
-    fn push(&mut self, version: KeyVersion) -> Option<BackupRecord> {
-        let key = version.key.0;
-        let commit_ts = version.commit_ts;
-        let replaced = version.old_value.map(|old| pair_hash(&key, &old));
-        let same_key = self.newer.as_mut().filter(|newer| newer.key == key);
-        let superseded_ts = match same_key.and_then(|newer| newer.change.as_mut()) {
-            None => Timestamp::MAX,
-            Some(newer) if self.kind == BackupKind::Log => newer.commit_ts,
-            // An incremental backup has one record that stands for all changes of the key.
-            Some(newer) => {
-                newer.replaced = replaced;
-                return None;
-            }
-        };
-        let change = Some(VersionInterval { commit_ts, superseded_ts, replaced });
-        self.newer.replace(BackupRecord { key, value: version.value, expires_at_s: None, change })
-    }
 }

@@ -32,6 +32,11 @@ impl EncryptionKey {
         Some(Self(key))
     }
 
+    /// Returns the key in the form of its file.
+    pub(crate) fn reveal(&self) -> String {
+        hex::encode(self.0)
+    }
+
     /// Returns a public name of the key, which tells a wrong key from a damaged file.
     pub(crate) fn id(&self) -> String {
         self.fingerprint(b"kiva backup key")

@@ -162,6 +162,9 @@ pub enum BackupError {
     /// Snapshot of the raw keys that a store has lost, with the description.
     #[error("{0}")]
     SnapshotLost(String),
+    /// Work that was meant for the stores, and that one of them cannot do; with the cause.
+    #[error("{0}")]
+    StoreUnfit(String),
     /// Temporary failure of the cluster.
     #[error("{0}")]
     Unavailable(String),

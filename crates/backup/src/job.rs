@@ -1,14 +1,17 @@
 //! Access of a backup or a restore to its cluster: retries, rate limit, progress, GC barriers.
 
+use std::cell::Cell;
 use std::num::{NonZeroU64, NonZeroUsize};
-use std::sync::Mutex;
+use std::rc::Rc;
 use std::time::Duration;
 
-use kiva_base::{Clock, IgnorePoison, Moment, Timestamp};
+use kiva_base::{Clock, Moment, Timestamp};
 use kiva_client::limits::GC_BARRIER_TTL;
 use kiva_client::{ApiVersion, Client};
+use tokio::sync::Semaphore;
 
 use crate::crypto::short_hash;
+use crate::dispatch::Dispatcher;
 use crate::error::BackupError;
 use crate::limits::{RATE_BURST, RETRY_FOR, RETRY_PAUSE};
 use crate::manifest::to_json;
@@ -48,7 +51,13 @@ pub struct BackupJob<'a> {
     pub(crate) cluster_id: u64,
     pub(crate) api_version: ApiVersion,
     started: Moment,
-    rate_limit: Option<Mutex<RateLimit>>,
+    pub(crate) rate_limit: Option<Rc<RateLimit>>,
+    /// Slots for the tasks that this process executes.
+    pub(crate) slots: Semaphore,
+    /// `None` if it executes all of them.
+    pub(crate) dispatcher: Option<Dispatcher>,
+    /// False on a store, which leaves retries to the command.
+    retries: bool,
 }
 
 impl<'a> BackupJob<'a> {
@@ -60,17 +69,48 @@ impl<'a> BackupJob<'a> {
         progress: &'a dyn BackupProgress,
     ) -> Result<Self, BackupError> {
         let scheduler = client.scheduler();
-        let limit = |bytes_per_s| Mutex::new(RateLimit { bytes_per_s, paid_until: Duration::ZERO });
+        let cluster_id = scheduler.members().await?.cluster.get();
+        let api_version = scheduler.api_version().await?;
+        let concurrency = limits.concurrency.get().min(u16::MAX.into());
         Ok(Self {
-            cluster_id: scheduler.members().await?.cluster.get(),
-            api_version: scheduler.api_version().await?,
+            cluster_id,
+            concurrency,
+            slots: Semaphore::new(concurrency),
+            retries: true,
+            ..Self::for_task(client, location, api_version, limits.bytes_per_s, progress)
+        })
+    }
+
+    /// Creates the job of a store for one task.
+    pub(crate) fn for_task(
+        client: Client,
+        location: &'a BackupLocation,
+        api_version: ApiVersion,
+        bytes_per_s: Option<NonZeroU64>,
+        progress: &'a dyn BackupProgress,
+    ) -> Self {
+        Self {
+            cluster_id: 0,
+            api_version,
             started: client.clock().now(),
             client,
             location,
             progress,
-            concurrency: limits.concurrency.get(),
-            rate_limit: limits.bytes_per_s.map(limit),
-        })
+            concurrency: 1,
+            rate_limit: bytes_per_s.map(RateLimit::new),
+            slots: Semaphore::new(1),
+            dispatcher: None,
+            retries: false,
+        }
+    }
+
+    /// Returns the number of tasks in progress, on all stores together.
+    pub(crate) fn tasks_at_once(&self) -> usize {
+        self.concurrency * self.dispatcher.as_ref().map_or(1, |dispatcher| dispatcher.stores)
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.clock().now().since(self.started)
     }
 
     /// Returns a client for requests that name no keys.
@@ -111,7 +151,7 @@ impl<'a> BackupJob<'a> {
         error: BackupError,
         attempts: &mut Attempts,
     ) -> Result<(), BackupError> {
-        if !matches!(error, BackupError::Unavailable(_)) {
+        if !self.retries || !matches!(error, BackupError::Unavailable(_)) {
             return Err(error);
         }
         let first_failure = *attempts.first_failure.get_or_insert_with(|| {
@@ -128,9 +168,7 @@ impl<'a> BackupJob<'a> {
     /// Counts bytes that are transferred, and waits as long as the rate limit demands.
     pub(crate) async fn throttle(&self, bytes: usize) {
         if let Some(limit) = &self.rate_limit {
-            let now = self.clock().now().since(self.started);
-            let wait = limit.lock().ignore_poison().take(bytes, now);
-            self.clock().sleep(wait).await;
+            self.clock().sleep(limit.take(bytes as u64, self.elapsed())).await;
         }
         self.progress.advance(0, bytes as u64);
     }
@@ -206,18 +244,23 @@ pub(crate) struct Attempts {
 }
 
 /// Rate limit that all workers share.
-struct RateLimit {
-    bytes_per_s: NonZeroU64,
+pub(crate) struct RateLimit {
+    pub(crate) bytes_per_s: NonZeroU64,
     /// Time since the start at which all bytes so far are within the limit.
-    paid_until: Duration,
+    paid_until: Cell<Duration>,
 }
 
 impl RateLimit {
+    pub(crate) fn new(bytes_per_s: NonZeroU64) -> Rc<Self> {
+        Rc::new(Self { bytes_per_s, paid_until: Cell::default() })
+    }
+
     /// Adds bytes at `now`, and returns the time to wait.
-    fn take(&mut self, bytes: usize, now: Duration) -> Duration {
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.get() as f64);
-        self.paid_until = self.paid_until.max(now.saturating_sub(RATE_BURST)) + cost;
-        self.paid_until.saturating_sub(now)
+    pub(crate) fn take(&self, bytes: u64, now: Duration) -> Duration {
+        let cost = bytes.min(u32::MAX.into()) as f64 / self.bytes_per_s.get() as f64;
+        let begin = self.paid_until.get().max(now.saturating_sub(RATE_BURST));
+        self.paid_until.set(begin + Duration::from_secs_f64(cost));
+        self.paid_until.get().saturating_sub(now)
     }
 }
 
@@ -228,8 +271,8 @@ mod tests {
     #[test]
     fn workers_share_the_rate_and_a_pause_earns_no_burst() {
         let bytes_per_s = NonZeroU64::new(100).unwrap();
-        let mut limit = RateLimit { bytes_per_s, paid_until: Duration::ZERO };
-        let mut wait = |bytes, now_s| limit.take(bytes, Duration::from_secs(now_s));
+        let limit = RateLimit::new(bytes_per_s);
+        let wait = |bytes, now_s| limit.take(bytes, Duration::from_secs(now_s));
         assert_eq!([wait(100, 0), wait(200, 0)], [1, 3].map(Duration::from_secs));
         assert_eq!(wait(100, 60), Duration::from_secs(1) - RATE_BURST);
     }

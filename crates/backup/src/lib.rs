@@ -1,4 +1,5 @@
-//! Backup and restore, through the client: this process reads the cluster and writes the files.
+//! Backup and restore, through the client. The stores copy between their regions and the location
+//! if they can reach it; otherwise this process does, with the same code.
 //!
 //! ```text
 //!   full ─────────── incremental ─────────── incremental        backups, one folder each
@@ -11,13 +12,14 @@
 //! does not exist. Raw keys have no versions: each backup has all of them, and the log
 //! compares snapshots on request (`raw_log`).
 //!
-//! A restore writes the full backup and then the changes, with ordinary transactions. It records
+//! A restore writes the full backup and then the changes. It records
 //! its progress in the cluster, and ends with a comparison of checksums.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `create`, `log`, `restore`, `verify`, `retention` | the operations |
 //! | `job`, `read`, `copy` | access to the cluster: retries, rate limit, scans into files |
+//! | `task`, `dispatch`, `worker` | parts of the work, and their way to a store and on it |
 //! | `checkpoint`, `registry` | resuming a backup; its record for the status page |
 //! | `range_changes`, `journal_gap` | imports and range deletions; times without a record of them |
 //! | `metadata` | users, rules and settings |
@@ -33,9 +35,11 @@ mod copy;
 mod create;
 mod crypto;
 mod data_file;
+mod dispatch;
 mod error;
 mod job;
 mod journal_gap;
+mod json_forms;
 pub mod limits;
 mod log;
 mod manifest;
@@ -50,12 +54,15 @@ mod retention;
 mod runtime;
 mod scope;
 mod storage;
+mod task;
 pub mod time;
 mod verify;
+mod worker;
 
 pub use catalog::{BackupCatalog, LogSpan};
 pub use create::{BackupBase, BackupRequest};
 pub use crypto::EncryptionKey;
+pub use dispatch::StoreWorkers;
 pub use error::BackupError;
 pub use job::{BackupJob, BackupProgress, TransferLimits};
 pub use log::LogBackup;
@@ -70,3 +77,4 @@ pub use retention::{ExpiredBackups, Retention};
 pub use scope::{BackupScope, DataKind, DataSet, ScopeKinds};
 pub use storage::BackupLocation;
 pub use verify::VerifyReport;
+pub use worker::BackupWorker;

@@ -45,6 +45,15 @@ pub const RESTORE_LANES: usize = 16;
 /// Least interval between two saves of the progress of a restore, each a write of the scheduler.
 pub const STATE_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Timeout of a task on a store, without the time that a rate limit adds. A store that fails is
+/// noticed sooner, by its connection.
+pub const TASK_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+/// Bytes of the largest task, which reads a full region back.
+pub const TASK_BYTES_MAX: u64 = 512 * MIB as u64;
+/// Least size of a restore that the stores do unasked. A smaller one takes a second either way, and
+/// change feeds see its transactions, where they would have to start over after an import.
+pub const IMPORT_BYTES_MIN: u64 = 32 * MIB as u64;
+
 /// Time for which a step is repeated while the cluster is unavailable. It covers the restart of a
 /// machine, and is shorter than the TTL of a GC barrier.
 pub const RETRY_FOR: Duration = Duration::from_secs(5 * 60);

@@ -328,16 +328,16 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// API versions in JSON: as on the command line.
-mod api_version_name {
+pub(crate) mod api_version_name {
     use kiva_client::ApiVersion;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(api: &ApiVersion, out: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(api: &ApiVersion, out: S) -> Result<S::Ok, S::Error> {
         out.collect_str(api)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(input: D) -> Result<ApiVersion, D::Error> {
+    pub(crate) fn deserialize<'a, D: Deserializer<'a>>(input: D) -> Result<ApiVersion, D::Error> {
         String::deserialize(input)?.parse().map_err(D::Error::custom)
     }
 }

@@ -41,9 +41,11 @@ pub(crate) struct VersionInterval {
 }
 
 /// Commit timestamps above `after`, up to and including `until`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CommitWindow {
+    #[serde(with = "crate::json_forms::timestamp")]
     pub(crate) after: Timestamp,
+    #[serde(with = "crate::json_forms::timestamp")]
     pub(crate) until: Timestamp,
 }
 

@@ -15,16 +15,21 @@ mod write;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
-use kiva_client::Key;
 use kiva_client::rpc::MetadataChange;
+use kiva_client::{Client, Key, KeyRange};
 
 use crate::error::BackupError;
 use crate::job::BackupJob;
-use crate::limits::{RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL};
-use crate::read::PairReader;
+use crate::json_forms::HexRange;
+use crate::limits::{
+    IMPORT_BYTES_MIN, RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL,
+};
+use crate::read::{PairReader, ScanTask};
 use crate::record::PairSum;
 use crate::scope::DataSet;
+use crate::task::{BackupTask, TaskResult};
 use plan::RestorePlan;
+pub(crate) use plan::{PlannedFile, RestoreTarget};
 pub use plan::{PrefixRewrite, RestoreRequest};
 pub use state::{RestoreState, unfinished_restore};
 
@@ -173,7 +178,7 @@ impl BackupJob<'_> {
             self.progress.advance(1, 0);
             Ok(())
         });
-        checks.buffered(self.concurrency).try_collect().await
+        checks.buffered(self.tasks_at_once()).try_collect().await
     }
 
     /// Writes and compares. Returns the number of keys.
@@ -263,6 +268,8 @@ impl BackupJob<'_> {
         }
         let rest = plan.files.get(state.files_done..).unwrap_or_default();
         self.progress.begin("restoring", rest.iter().map(|file| file.entry.plain_size).sum());
+        let size: u64 = plan.files.iter().map(|file| file.entry.plain_size).sum();
+        let is_dispatched = size >= IMPORT_BYTES_MIN || self.requires_stores();
         let mut saved = self.clock().now();
         // A layer begins when the one before is complete, or an older value could overwrite a newer
         // one.
@@ -270,11 +277,18 @@ impl BackupJob<'_> {
             let writes = stream::iter(layer).map(async |file| {
                 let target = &plan.targets[file.target];
                 let client = &clients[file.target];
-                let sum = self.write_file(file, target, client).await?;
-                Ok::<_, BackupError>((file.target, sum))
+                if is_dispatched && let Some(sum) = self.dispatch_file(file, target, client).await?
+                {
+                    return Ok((file.target, sum));
+                }
+                let _slot = self.slots.acquire().await;
+                Ok::<_, BackupError>((
+                    file.target,
+                    self.write_file(file, target, client, None).await?,
+                ))
             });
             // Results come in order, because the state has only a count of the finished files.
-            let mut writes = writes.buffered(self.concurrency);
+            let mut writes = writes.buffered(self.tasks_at_once());
             while let Some((target, sum)) = writes.try_next().await? {
                 state.add_file(target, sum);
                 if self.clock().now().since(saved) >= STATE_SAVE_INTERVAL {
@@ -295,23 +309,18 @@ impl BackupJob<'_> {
         let tasks = self.scan_tasks(&plan.target_sets(), |_| usize::MAX).await?;
         let scans = stream::iter(&tasks).map(async |task| {
             let target = &plan.targets[task.set];
-            let mut reader = PairReader::new(self, task, &target.target.kind, ts);
-            let mut sum = PairSum::default();
-            let mut keys = 0;
-            while let Some(page) = reader.next().await? {
-                keys += page.len() as u64;
-                let counted = page.iter().filter(|it| it.expires_at_s.is_none()).count();
-                self.progress.advance(counted as u64, 0);
-                for mut record in page {
-                    record.key = target.source_key(record.key);
-                    if !target.inexact.contains(&record.key) {
-                        sum.add_record(&record);
-                    }
+            let range = HexRange(task.range.clone());
+            let order = BackupTask::Sum { target: target.clone(), range, ts };
+            let (sum, keys) = match self.dispatch(&task.client, task.range.start(), &order).await? {
+                Some(TaskResult { sum, keys, .. }) => (sum, keys),
+                None => {
+                    let _slot = self.slots.acquire().await;
+                    self.sum_range(&task.client, target, &task.range, ts).await?
                 }
-            }
+            };
             Ok::<_, BackupError>((task.set, sum, keys))
         });
-        let mut scans = scans.buffer_unordered(self.concurrency);
+        let mut scans = scans.buffer_unordered(self.tasks_at_once());
         let mut sums = vec![PairSum::default(); plan.targets.len()];
         let mut all_keys = 0;
         while let Some((target, sum, keys)) = scans.try_next().await? {
@@ -319,5 +328,31 @@ impl BackupJob<'_> {
             all_keys += keys;
         }
         Ok((sums, all_keys))
+    }
+
+    /// Does the same for one range of a target.
+    pub(crate) async fn sum_range(
+        &self,
+        client: &Client,
+        target: &RestoreTarget,
+        range: &KeyRange,
+        ts: Timestamp,
+    ) -> Result<(PairSum, u64), BackupError> {
+        let task = ScanTask { set: 0, client: client.clone(), range: range.clone() };
+        let mut reader = PairReader::new(self, &task, &target.target.kind, ts);
+        let mut sum = PairSum::default();
+        let mut keys = 0;
+        while let Some(page) = reader.next().await? {
+            keys += page.len() as u64;
+            let counted = page.iter().filter(|it| it.expires_at_s.is_none()).count();
+            self.progress.advance(counted as u64, 0);
+            for mut record in page {
+                record.key = target.source_key(record.key);
+                if !target.inexact.contains(&record.key) {
+                    sum.add_record(&record);
+                }
+            }
+        }
+        Ok((sum, keys))
     }
 }

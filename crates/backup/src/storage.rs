@@ -5,6 +5,7 @@
 
 mod folder;
 mod s3;
+mod shared;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::{fmt, fs, io};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
+use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -26,6 +28,7 @@ use crate::manifest::BackupCompression;
 use crate::manifest::{BackupManifest, manifest_path};
 use crate::runtime::{self, offload};
 use s3::S3Settings;
+pub(crate) use shared::SharedLocation;
 
 /// Place that holds backups, with the key for them. `Display` shows it without credentials.
 #[derive(Clone)]
@@ -34,6 +37,10 @@ pub struct BackupLocation {
     root: Path,
     /// Folder on this machine; `None` for S3.
     folder: Option<PathBuf>,
+    /// URL and client of S3.
+    s3: Option<(Url, Arc<AmazonS3>)>,
+    /// False on a store, which leaves the wait for S3 to the command.
+    waits_for_outage: bool,
     shown: String,
     /// Credentials, which servers may repeat in their errors.
     secrets: Vec<String>,
@@ -85,11 +92,8 @@ impl BackupLocation {
             },
             Some("s3") => {
                 let variable = |name: &str| std::env::var(name).ok();
-                let settings = S3Settings::parse(&parse()?, variable).map_err(|e| invalid(&e))?;
-                let store = Arc::new(settings.connect().map_err(|error| invalid(&error))?);
-                let shown = settings.to_string();
-                let secrets = settings.secrets();
-                Ok(Self { secrets, ..Self::new(store, settings.root, shown) })
+                let url = parse()?;
+                Self::open_s3(S3Settings::parse(&url, variable).map_err(|e| invalid(&e))?, url)
             }
             Some(_) => Err(invalid("a location is a folder, file:///PATH or s3://BUCKET/PATH")),
         }
@@ -98,6 +102,16 @@ impl BackupLocation {
     /// Creates a location in memory, for simulations. Clones share it.
     pub fn in_memory() -> Self {
         Self::new(Arc::new(InMemory::new()), Path::default(), "memory".into())
+    }
+
+    fn open_s3(settings: S3Settings, url: Url) -> Result<Self, BackupError> {
+        let store = Arc::new(settings.connect().map_err(BackupError::InvalidLocation)?);
+        let (shown, secrets) = (settings.to_string(), settings.secrets());
+        Ok(Self {
+            secrets,
+            s3: Some((url, store.clone())),
+            ..Self::new(store, settings.root, shown)
+        })
     }
 
     fn open_folder(path: PathBuf) -> Result<Self, BackupError> {
@@ -127,6 +141,8 @@ impl BackupLocation {
             store,
             root,
             folder,
+            s3: None,
+            waits_for_outage: true,
             shown,
             secrets,
             key,
@@ -301,7 +317,7 @@ impl BackupLocation {
                 && s3::is_temporary(&error.to_string(), self.has_answered.load(Ordering::Relaxed));
             let error = self.failed(action, path, &error);
             let waited = runtime::now() - started;
-            if !is_temporary || waited > S3_RETRY_FOR {
+            if !is_temporary || !self.waits_for_outage || waited > S3_RETRY_FOR {
                 return Err(error);
             }
             if !self.is_waiting.swap(true, Ordering::Relaxed) {

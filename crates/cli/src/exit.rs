@@ -116,6 +116,7 @@ fn backup_hint(error: &BackupError) -> Option<String> {
         BackupError::SnapshotLost(_) => {
             "`kiva ctl status` shows why stores restart; --no-raw-snapshot does without them"
         }
+        BackupError::StoreUnfit(_) => "without --via stores, the command does that work itself",
         BackupError::SeveralSeries(_) => {
             "choose one with --series; better give each its own location"
         }

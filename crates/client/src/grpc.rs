@@ -6,6 +6,7 @@
 //! scheduler's address.
 
 pub(crate) mod batch;
+mod import;
 pub(crate) mod leader;
 pub(crate) mod probe;
 pub(crate) mod scheduler;

@@ -80,6 +80,7 @@ mod read_set;
 mod run;
 mod settle;
 
+mod backup_calls;
 mod bulk_load;
 
 pub mod committer;

@@ -163,3 +163,12 @@ pub(crate) const RAW_SNAPSHOT_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause after a failed attempt at a raw snapshot, so that writes go on most of the time.
 pub(crate) const RAW_SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Bytes of keys and values at which a message of an import ends. A store decodes it in one go.
+pub(crate) const IMPORT_BATCH_SIZE: usize = 256 * 1024;
+
+/// Number of pairs at which it ends as well.
+pub(crate) const IMPORT_BATCH_PAIRS: usize = 4 * 1024;
+
+/// Timeout of the import into one region, which waits for the imports of others.
+pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);

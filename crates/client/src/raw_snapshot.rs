@@ -115,9 +115,13 @@ impl RawSnapshot {
         let codec = &self.core.raw;
         let (mut start, end) = codec.wire_range(range);
         loop {
-            let (_, (region_end, store)) = (self.regions.range(..=codec.boundary(&start)))
-                .next_back()
-                .expect("the regions cover all keys");
+            let boundary = codec.boundary(&start);
+            let region = self.regions.range::<Bytes, _>(..=&boundary).next_back();
+            let region = region.filter(|(_, (end, _))| end.is_empty() || *end > boundary);
+            let outside =
+                || kiva_base::KeyError::Abort("the key is outside the snapshot".to_owned());
+            let (_, (region_end, store)) =
+                region.ok_or_else(|| ClientRequestError::Key(outside()))?;
             let step =
                 RawSnapshotStep::Scan { cf: cf.into(), start: Key(start), end: Key(end.clone()) };
             let mut pairs = self.call_until_answered(store, step).await?.pairs;
@@ -129,6 +133,46 @@ impl RawSnapshot {
                 return Ok(pairs);
             }
         }
+    }
+
+    /// Returns its id, and the regions with the keys of a range, for another process.
+    #[doc(hidden)]
+    pub fn part(&self, range: &KeyRange) -> (Timestamp, Vec<(KeyRange, u64)>) {
+        let codec = &self.core.raw;
+        let (start, end) = codec.wire_range(range);
+        let (start, end) = (codec.boundary(&start), codec.upper_boundary(&end));
+        let first = self.regions.range::<Bytes, _>(..=&start).next_back().map_or(&start, |it| it.0);
+        let regions = self.regions.range::<Bytes, _>(first..);
+        let regions = regions.take_while(|(from, _)| end.is_empty() || **from <= end);
+        let regions = regions.filter_map(|(from, (to, store))| {
+            Some((KeyRange::new(from.clone(), to.clone())?, store.id.get()))
+        });
+        (self.id, regions.collect())
+    }
+
+    /// Opens a [part](Self::part) of a snapshot for scans.
+    #[doc(hidden)]
+    pub async fn from_part(
+        client: &Client,
+        id: Timestamp,
+        part: &[(KeyRange, u64)],
+    ) -> Result<Self, RawSnapshotError> {
+        let core = client.core.clone();
+        let mut regions = SnapshotRegions::new();
+        for (range, store) in part {
+            let lost = RawSnapshotError::Lost { store: *store };
+            let store = kiva_base::StoreId::new(*store).ok_or(lost.clone())?;
+            let mut retry = core.retry_state(core.timeout);
+            let store = match core.regions.store(store) {
+                Some(known) => known,
+                None => {
+                    let found = core.call_scheduler(&mut retry, |it| it.store(store)).await?;
+                    core.regions.insert_store(found.ok_or(lost)?)
+                }
+            };
+            regions.insert(range.start().clone(), (range.end().clone(), store));
+        }
+        Ok(Self { core, id, moment: id, stores: Arc::default(), regions: regions.into() })
     }
 
     /// Keeps the snapshot for another two minutes on all stores. A scan does so for its store.

@@ -108,6 +108,29 @@ pub trait StorePort: Send + Sync {
         Box::pin(std::future::ready(Err(CallError::Unserved("FindQuietRanges"))))
     }
 
+    /// Commits ascending keys of one region at a timestamp, each with its value or `None` for a
+    /// deletion, like [`StorePort::send`]. Optional.
+    fn import(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _context: &Context,
+        _commit_ts: Timestamp,
+        _pairs: &[(kiva_base::Key, Option<Bytes>)],
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved("Ingest"))))
+    }
+
+    /// Runs an encoded task of a backup or a restore, and returns its outcome. Optional.
+    fn run_backup_task(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _task: Bytes,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved("RunTask"))))
+    }
+
     /// Executes a step of a raw snapshot, like [`StorePort::send`]. Optional, because stores of
     /// other vendors do not support it.
     fn raw_snapshot(

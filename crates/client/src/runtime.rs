@@ -8,11 +8,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
 use kiva_api::store::{ExtensionReply, ExtensionRequest, FindQuietRanges};
 use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Moment, RangeSet, RegionId, Timestamp};
+use kiva_base::{Clock, Key, Moment, RangeSet, RegionId, Timestamp};
 use kiva_net::Dialer;
 use tokio::runtime::Handle;
 
@@ -130,6 +131,28 @@ impl StorePort for StoresWithin {
     ) -> BoxFuture<'static, Result<RangeSet, CallError>> {
         let _entered = self.runtime.enter();
         within(Some(&self.runtime), self.stores.find_quiet_ranges(store, request, timeout))
+    }
+
+    fn import(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        commit_ts: Timestamp,
+        pairs: &[(Key, Option<Bytes>)],
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.import(store, context, commit_ts, pairs, timeout))
+    }
+
+    fn run_backup_task(
+        &self,
+        store: &Arc<StoreInfo>,
+        task: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.run_backup_task(store, task, timeout))
     }
 
     fn raw_snapshot(

@@ -82,3 +82,7 @@ const _: () = assert!(STORE_WORKING_BYTES + STORE_CACHE_BYTES_MIN <= STORE_MEMOR
 
 /// Damaged regions that a report names: as many as a line of the status has room for.
 pub(crate) const DAMAGED_REPORTED_MAX: usize = 8;
+
+/// Tasks of backups and restores that a store runs at a time. Each takes about 64 MiB.
+#[cfg(feature = "backup")]
+pub(crate) const BACKUP_TASKS_MAX: usize = 8;

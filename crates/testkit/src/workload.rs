@@ -116,6 +116,10 @@ pub trait KvClient: Send + Sync {
         None
     }
 
+    /// Lets the stores reach a location of backups.
+    #[cfg(feature = "cluster")]
+    fn mount(&self, _location: kiva_backup::BackupLocation) {}
+
     /// Sends a request of a manually driven large transaction. Refused by clusters without
     /// transactions.
     #[cfg(feature = "cluster")]

@@ -282,3 +282,28 @@ fn no_store_is_an_outlier_where_other_leaders_would_do_no_better() {
         assert_eq!(outlier_ticks(seed, sync_ms), [0, 0], "{sync_ms:?}");
     }
 }
+
+#[test]
+fn leaders_come_to_rest_in_the_first_preferred_zone_that_works() {
+    let topology = Topology { scheduler_settings: &[("leader-zones", "2,1")], ..Topology::ZONES };
+    for (event, leading) in [
+        (CaseEvent::StoresJoin(3), &[3, 6, 9][..]),
+        (CaseEvent::ReadHotspot(10_000), &[3, 6]),
+        (CaseEvent::StoreFailure(2), &[2, 5]),
+    ] {
+        let result = run_to_rest(Case { topology, event, ..zones() });
+        let (_, stores) = result.samples.last().unwrap();
+        let found = stores.iter().filter(|it| it.leaders > 0).map(|it| it.store.get());
+        assert_eq!(Vec::from_iter(found), leading, "{event:?}");
+    }
+}
+
+#[test]
+fn with_an_isolation_level_a_lost_zone_is_not_copied_into_the_others() {
+    let scheduler_settings = &[("isolation-level", "zone")];
+    let topology = Topology { scheduler_settings, ..Topology::ZONES };
+    let even = Case { topology, seed: None, ..zones() };
+    assert_eq!(run_to_rest(Case { event: CaseEvent::StoreFailure(2), ..even }).moves, 0);
+    let repaired = run_to_rest(Case { event: CaseEvent::StoreFailure(1), ..even });
+    assert!(repaired.moves > 0 && repaired.weakest == [THREE_DOMAINS], "{}", repaired.moves);
+}

@@ -12,6 +12,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
+mod ways;
+
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -26,7 +28,6 @@ use serde_json::Value;
 use super::{CommonFlags, Harness, bench};
 use crate::servers;
 
-const VALUE_SIZE: u64 = 4_096;
 const ACCOUNTS: u64 = 1_000;
 /// Opening balance of the accounts of `kiva bench`, whose keys begin with `b`.
 const BALANCE: u64 = 1_000;
@@ -46,6 +47,12 @@ pub(crate) struct Plan {
     /// Rate limit of the measured backup [default: that of the command]
     #[arg(long)]
     rate_limit: Option<String>,
+    /// Compare the stores with the command as the way of the data, instead of all else
+    #[arg(long)]
+    compare: bool,
+    /// Size of a value
+    #[arg(long, default_value_t = 4_096, value_parser = clap::value_parser!(u64).range(32..))]
+    value_size: u64,
     /// Stores of the source and of the restored cluster
     #[arg(long, default_value = "3,4", value_parser = parse_stores)]
     stores: [usize; 2],
@@ -66,6 +73,9 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         let check = BackupCheck { harness, plan, location };
         let mut source = check.start_cluster(plan.stores[0])?;
         check.load(&source)?;
+        if plan.compare {
+            return ways::compare(&check, source).map(|()| true);
+        }
         let is_fast = check.measure(&source)?;
         check.back_up_with_kills(&mut source)?;
         let exported = check.export_checksums(&source)?;
@@ -96,10 +106,11 @@ impl BackupCheck<'_> {
     /// out in a write stall is not repeated.
     fn load(&self, cluster: &ProcessCluster) -> Result<()> {
         let began = Instant::now();
-        let keys = self.plan.mib * 1024 * 1024 / VALUE_SIZE;
+        let value_size = self.plan.value_size;
+        let keys = self.plan.mib * 1024 * 1024 / value_size;
         for (workload, keys) in [("scan", keys / 10), ("snapshot-scan", keys - keys / 10)] {
             let flags = format!(
-                "--timeout 120 --workload {workload} --keys {keys} --value-size {VALUE_SIZE} \
+                "--timeout 120 --workload {workload} --keys {keys} --value-size {value_size} \
                  --scan-limit 1 --clients 1 --warmup 0 --seconds 1"
             );
             bench::run(cluster, &flags)?;

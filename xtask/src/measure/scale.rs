@@ -8,8 +8,10 @@
 //! milliseconds longer for a sync, which all regions have to share, and with that of this machine.
 //! Where that is fast, the regions share the processor, and clients take a part of it.
 //! A fourth has a real scheduler with [simulated stores](scheduler), and a fifth the
-//! [rounds] of garbage collection and feeds over a slow link.
+//! [rounds] of garbage collection and feeds over a slow link. The last one is the
+//! loss of a [data centre](data_centres).
 
+mod data_centres;
 mod rounds;
 mod scheduler;
 
@@ -58,6 +60,9 @@ pub(crate) struct Plan {
     /// Counts of idle regions on stores that are 30 ms away, separated by commas
     #[arg(long, default_value = "30,600", value_parser = crate::parse_counts)]
     distant: crate::Counts,
+    /// Round-trip times in milliseconds between three data centres, one of which is lost
+    #[arg(long, default_value = "80", value_parser = crate::parse_counts)]
+    zone_latency: crate::Counts,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -100,6 +105,9 @@ fn measure(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     }
     if !plan.distant.is_empty() {
         rounds::measure(harness, &plan.distant)?;
+    }
+    if !plan.zone_latency.is_empty() {
+        data_centres::measure(harness, &plan.zone_latency)?;
     }
     Ok(())
 }

@@ -43,6 +43,7 @@ const TABLE: &[Row] = &[
     ),
     row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
+    row("backup", "base client"),
     row("server-txn", "base proto net auth kv client server-rpc"),
     row(
         "server-etcd",
@@ -52,7 +53,7 @@ const TABLE: &[Row] = &[
     row(
         "server-store",
         "base proto metrics net raft auth status api engine txn coprocessor raftlog raftstore kv \
-         scheduler client control server-rpc server-transport server-txn",
+         scheduler client control backup server-rpc server-transport server-txn",
     ),
     row(
         "server-scheduler",
@@ -64,7 +65,6 @@ const TABLE: &[Row] = &[
         "base proto net raft api engine txn raftlog raftstore kv scheduler etcd client server-rpc \
          control server-transport server-etcd server-store server-scheduler",
     ),
-    row("backup", "base client"),
     row("node", "base client net server-rpc server-store server-scheduler server"),
     row("kiva", "client node"),
     row("console", "base client net"),

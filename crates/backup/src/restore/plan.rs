@@ -4,11 +4,13 @@ use bytes::Bytes;
 use kiva_base::key::prefix_end;
 use kiva_base::{RangeSet, Timestamp};
 use kiva_client::{Key, KeyRange};
+use serde::{Deserialize, Serialize};
 
 use super::{ClusterChanges, RestoreReport};
 use crate::catalog::RestorePoint;
 use crate::crypto::short_hash;
 use crate::error::BackupError;
+use crate::json_forms::{hex_bytes, range_set};
 use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
 use crate::manifest::{BackupKind, BackupManifest, DataFile, DataSetFiles, to_json};
 use crate::metadata::latest_files;
@@ -38,11 +40,13 @@ pub struct RestoreRequest {
 }
 
 /// Replacement of a prefix. Keys without it are not restored.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct PrefixRewrite {
     /// Prefix in the backup.
+    #[serde(with = "hex_bytes")]
     pub from: Bytes,
     /// Prefix in the cluster.
+    #[serde(with = "hex_bytes")]
     pub to: Bytes,
 }
 
@@ -83,16 +87,19 @@ pub(super) struct RestorePlan {
 }
 
 /// Selected part of a data set of the backup, and its place in the cluster.
-pub(super) struct RestoreTarget {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RestoreTarget {
     pub(super) source: DataSet,
-    pub(super) target: DataSet,
+    pub(crate) target: DataSet,
     rewrite: PrefixRewrite,
     /// Keys of the source that the checksum leaves out, because their records may not add up.
+    #[serde(with = "range_set")]
     pub(super) inexact: RangeSet,
 }
 
 /// Data file of a plan.
-pub(super) struct PlannedFile {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PlannedFile {
     /// Position of its changes in time. Files of one layer have no key to write in common.
     pub(super) layer: usize,
     /// Position of its target.
@@ -101,6 +108,7 @@ pub(super) struct PlannedFile {
     pub(super) entry: DataFile,
     pub(super) window: CommitWindow,
     /// Keys to take from it; never empty.
+    #[serde(with = "range_set")]
     pub(super) keys: RangeSet,
 }
 

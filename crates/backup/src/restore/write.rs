@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use kiva_base::Timestamp;
 use kiva_client::{Client, Key, KvPair, Raw};
 
 use super::plan::{PlannedFile, RestoreTarget};
@@ -14,18 +15,36 @@ use crate::limits::{KEY_REQUESTS_AT_ONCE, WRITE_KEYS, WRITES_AT_ONCE};
 use crate::record::{BackupRecord, PairSum, batches};
 use crate::runtime;
 use crate::scope::DataKind;
+use crate::task::BackupTask;
 
 /// Difference between the clocks of this machine and a store, and the rounding of a TTL, that the
 /// check of an expiring key allows for, in seconds.
 const EXPIRY_TOLERANCE_S: u64 = 2;
 
 impl BackupJob<'_> {
-    /// Writes a file, and returns its effect on the checksum of the target.
-    pub(super) async fn write_file(
+    /// Has a store write a file. Returns `None` if that is left to the caller.
+    pub(super) async fn dispatch_file(
         &self,
         file: &PlannedFile,
         target: &RestoreTarget,
         client: &Client,
+    ) -> Result<Option<PairSum>, BackupError> {
+        let selected = file.keys.ranges().first().map(|keys| keys.start().clone());
+        let first =
+            target.target_key(selected.unwrap_or_default().max(file.entry.range.start().clone()));
+        let (file, target) = (file.clone(), target.clone());
+        let task = BackupTask::Write { file, target, commit_ts: Timestamp::ZERO };
+        Ok(self.dispatch(client, &first, &task).await?.map(|result| result.sum))
+    }
+
+    /// Writes a file, and returns its effect on the checksum of the target. With `import_ts`,
+    /// transactional keys are imported as tables instead of being committed by transactions.
+    pub(crate) async fn write_file(
+        &self,
+        file: &PlannedFile,
+        target: &RestoreTarget,
+        client: &Client,
+        import_ts: Option<Timestamp>,
     ) -> Result<PairSum, BackupError> {
         let mut sum = PairSum::default();
         let mut ignored = PairSum::default();
@@ -36,6 +55,13 @@ impl BackupJob<'_> {
                 file.keys.contains(&it.key) && it.replay(file.window, sum)
             })
             .map(|record| BackupRecord { key: target.target_key(record.key), ..record });
+        if let (Some(ts), DataKind::Txn) = (import_ts, &target.target.kind) {
+            let records = Vec::from_iter(records);
+            self.throttle(records.iter().map(BackupRecord::size).sum()).await;
+            client.import(ts, records.into_iter().map(|it| (Key(it.key), it.value))).await?;
+            self.progress.advance(file.entry.plain_size, 0);
+            return Ok(sum);
+        }
         let steps_left = Cell::new(file.entry.plain_size);
         let writes = stream::iter(batches(records, WRITE_KEYS)).map(async |batch| {
             let size = batch.iter().map(BackupRecord::size).sum();

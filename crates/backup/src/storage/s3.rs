@@ -16,14 +16,20 @@ use object_store::path::Path;
 use reqwest::Url;
 use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::limits::{S3_CONNECT_TIMEOUT, S3_STALL_MAX};
 use transfer::S3Transfers;
 
 /// Variables with access keys.
-const ACCESS_KEY_VARIABLES: [&str; 3] =
+pub(super) const ACCESS_KEY_VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+
+/// Variables that tell where the server is.
+pub(super) const SERVER_VARIABLES: [&str; 4] =
+    ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// Variables by which a platform announces the role of a pod or a container.
 const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 7] = [
@@ -50,6 +56,8 @@ pub(super) struct S3Settings {
     encryption: Vec<(&'static str, String)>,
     /// File with the certificates to trust instead of those of the system.
     ca_bundle: Option<String>,
+    /// Contents of such a file on another machine.
+    pub(super) ca_pem: Option<String>,
     credentials: S3Credentials,
 }
 
@@ -163,6 +171,7 @@ impl S3Settings {
             has_checksum,
             encryption,
             ca_bundle,
+            ca_pem: None,
             credentials,
         })
     }
@@ -216,12 +225,13 @@ impl S3Settings {
     /// Creates an HTTP client with its own TLS configuration. The library's would need a
     /// cryptography provider for the whole process, which is not a library's to choose.
     fn http_client(&self) -> Result<reqwest::Client, String> {
-        let found = match &self.ca_bundle {
-            Some(file) => load_certs_from_paths(Some(file.as_ref()), None),
-            None => load_native_certs(),
+        let found = match (&self.ca_pem, &self.ca_bundle) {
+            (Some(pem), _) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            (None, Some(file)) => load_certs_from_paths(Some(file.as_ref()), None).certs,
+            (None, None) => load_native_certs().certs,
         };
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(found.certs);
+        roots.add_parsable_certificates(found);
         if let Some(file) = self.ca_bundle.as_ref().filter(|_| roots.is_empty()) {
             return Err(format!("AWS_CA_BUNDLE: cannot read a PEM certificate from {file}"));
         }

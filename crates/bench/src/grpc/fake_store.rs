@@ -38,7 +38,7 @@ const IDS_MAX: u64 = 100_000;
 pub(crate) struct FakeCluster {
     dialer: Dialer,
     address: String,
-    header: Option<RequestHeader>,
+    id: u64,
     stores_per_zone: u64,
     /// Regions that each store leads.
     leaders: u64,
@@ -63,20 +63,20 @@ impl FakeCluster {
         let dialer = connection.dialer()?;
         let address = connection.schedulers.first().map_or("", String::as_str);
         let address = host_and_port(&dialer, address)?.to_owned();
-        let mut cluster =
-            Self { dialer, address, header: None, stores_per_zone, leaders, first_id: 0 };
+        let mut cluster = Self { dialer, address, id: 0, stores_per_zone, leaders, first_id: 0 };
         let mut pd = PdClient::new(cluster.connect());
         let members = pd.get_members(GetMembersRequest::default()).await.map_err(failed)?;
-        let cluster_id = members.into_inner().header.unwrap_or_default().cluster_id;
-        cluster.header = Some(RequestHeader { cluster_id, ..RequestHeader::default() });
-        let header = cluster.header;
-        let known = pd.is_bootstrapped(IsBootstrappedRequest { header }).await.map_err(failed)?;
+        cluster.id = members.into_inner().header.unwrap_or_default().cluster_id;
+        let known = pd
+            .is_bootstrapped(IsBootstrappedRequest { header: cluster.header() })
+            .await
+            .map_err(failed)?;
         if known.get_ref().bootstrapped {
             return Err(CliError::refused("this scheduler has stores: start a new one"));
         }
         let ids = cluster.stores() + cluster.regions() * (ZONES + 1);
         for batch in 0..ids.div_ceil(IDS_MAX) {
-            let request = AllocIdRequest { header, count: IDS_MAX as u32 };
+            let request = AllocIdRequest { header: cluster.header(), count: IDS_MAX as u32 };
             let last = pd.alloc_id(request).await.map_err(failed)?.into_inner().id;
             if batch == 0 {
                 cluster.first_id = (last + 1).saturating_sub(IDS_MAX);
@@ -86,8 +86,11 @@ impl FakeCluster {
         first.peers.truncate(1);
         first.end_key = Bytes::new();
         first.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
-        let request =
-            BootstrapRequest { header, store: Some(cluster.store(0)), region: Some(first) };
+        let request = BootstrapRequest {
+            header: cluster.header(),
+            store: Some(cluster.store(0)),
+            region: Some(first),
+        };
         check(pd.bootstrap(request).await.map_err(failed)?.into_inner().header)?;
         Ok(cluster)
     }
@@ -98,6 +101,10 @@ impl FakeCluster {
 
     fn regions(&self) -> u64 {
         self.stores() * self.leaders
+    }
+
+    fn header(&self) -> Option<RequestHeader> {
+        Some(RequestHeader { cluster_id: self.id, ..RequestHeader::default() })
     }
 
     fn connect(&self) -> Http2Channel {
@@ -144,7 +151,7 @@ impl FakeCluster {
     fn heartbeat(&self, number: u64) -> RegionHeartbeatRequest {
         let region = self.region(number);
         RegionHeartbeatRequest {
-            header: self.header,
+            header: self.header(),
             leader: region.peers.first().copied(),
             region: Some(region),
             term: 1,
@@ -158,7 +165,8 @@ impl FakeCluster {
 impl<'a> FakeStore<'a> {
     pub(crate) async fn register(cluster: &'a FakeCluster, index: u64) -> Result<Self, CliError> {
         let store = Self { cluster, index, channel: cluster.connect() };
-        let request = PutStoreRequest { header: cluster.header, store: Some(cluster.store(index)) };
+        let request =
+            PutStoreRequest { header: cluster.header(), store: Some(cluster.store(index)) };
         check(store.pd().put_store(request).await.map_err(failed)?.into_inner().header)?;
         Ok(store)
     }
@@ -209,29 +217,32 @@ impl<'a> FakeStore<'a> {
 
     /// Makes the calls of one second.
     async fn report_store(&self, second: u64) -> Result<(), Status> {
-        let (header, store_id) = (self.cluster.header, self.cluster.first_id + self.index);
+        let header = || self.cluster.header();
+        let store_id = self.cluster.first_id + self.index;
         let (mut pd, mut cluster) = (self.pd(), ClusterClient::new(self.channel.clone()));
         let version = ClusterVersion::CURRENT.0;
         let report = ReportVersionRequest {
-            header,
+            header: header(),
             node: Some(NodeName { id: store_id, is_member: false }),
             versions: Some(NodeVersions { binary: version, in_use: version }),
             wall_ms: runtime::wall_ms(),
             ..Default::default()
         };
         cluster.report_version(report).await?;
-        let request = TsoRequest { header, count: 1, ..Default::default() };
+        let request = TsoRequest { header: header(), count: 1, ..Default::default() };
         pd.tso(stream::iter([request])).await?.get_mut().message().await?;
-        let resolved = ReportMinResolvedTsRequest { header, store_id, ..Default::default() };
+        let resolved =
+            ReportMinResolvedTsRequest { header: header(), store_id, ..Default::default() };
         pd.report_min_resolved_ts(resolved).await?;
         if second.is_multiple_of(5) {
-            pd.get_gc_safe_point(GetGcSafePointRequest { header }).await?;
+            pd.get_gc_safe_point(GetGcSafePointRequest { header: header() }).await?;
         }
         if second.is_multiple_of(10) {
             let (capacity, available) = (4 << 40, 2 << 40);
             let stats = Some(StoreStats { store_id, capacity, available, ..Default::default() });
-            pd.store_heartbeat(StoreHeartbeatRequest { header, stats }).await?;
-            let activity = ReportActivityRequest { header, store_id, ..Default::default() };
+            pd.store_heartbeat(StoreHeartbeatRequest { header: header(), stats }).await?;
+            let activity =
+                ReportActivityRequest { header: header(), store_id, ..Default::default() };
             cluster.report_activity(activity).await?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use humantime::parse_duration;
 use indicatif::HumanBytes;
 use kiva_backup::time::{format_time, parse_time};
-use kiva_backup::{BackupBase, BackupError, BackupRequest, Retention};
+use kiva_backup::{BackupBase, BackupError, BackupJob, BackupRequest, Retention};
 use kiva_base::Timestamp;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
@@ -20,8 +20,8 @@ use kiva_console::output::{Output, counted, note};
 use serde_json::json;
 
 use flags::{
-    CompressionArg, ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate,
-    start_job,
+    CompressionArg, ConcurrencyArg, LocationArgs, SelectionArgs, ViaArg, connect, in_zone,
+    open_location, parse_rate, start_job,
 };
 use report::StageBar;
 
@@ -91,6 +91,9 @@ enum BackupCommand {
     },
 }
 
+/// Bytes per second of a backup without `--rate-limit`. Clients hardly notice that many.
+const RATE_LIMIT_DEFAULT: u64 = 64 << 20;
+
 #[derive(Debug, Args)]
 struct BackupCreateArgs {
     #[command(flatten)]
@@ -110,9 +113,15 @@ struct BackupCreateArgs {
     /// Read each raw key as it is, without a snapshot and its short pause of all writes
     #[arg(long, conflicts_with = "txn")]
     no_raw_snapshot: bool,
-    /// Most bytes of keys and values per second; 0 for no limit
-    #[arg(long, value_name = "SIZE", value_parser = parse_rate, default_value = "64MiB")]
-    rate_limit: u64,
+    /// Most bytes of keys and values per second; 0 for no limit [default: 64MiB for each store
+    /// that copies]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    rate_limit: Option<u64>,
+    /// Read from the replicas in this zone, where regions have one
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
+    #[command(flatten)]
+    via: ViaArg,
     #[command(flatten)]
     concurrency: ConcurrencyArg,
     #[command(flatten)]
@@ -196,8 +205,11 @@ async fn create(
     };
     let location = args.compression.apply(args.location.open()?, connection).await?;
     let bar = StageBar::new();
-    let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
-    let job = start_job(connection, &location, limits, &bar).await?;
+    let rate = NonZeroU64::new(args.rate_limit.unwrap_or(RATE_LIMIT_DEFAULT));
+    let client = in_zone(connect(connection).await?, args.zone.as_deref()).await?;
+    let job = BackupJob::new(client.clone(), &location, args.concurrency.with_rate(rate), &bar);
+    let job = job.await.map_err(exit::from_backup)?;
+    let job = args.via.apply(job, &client, connection, args.rate_limit.is_none()).await?;
     let created = job.create(&request).await;
     bar.finish();
     let backup = created.map_err(|error| match error {

@@ -18,7 +18,7 @@ use kiva_console::output::{Output, counted, note, printable};
 use serde_json::{Value, json};
 
 use super::backup::flags::{
-    ConcurrencyArg, SelectionArgs, connect, named, open_location, parse_rate,
+    ConcurrencyArg, SelectionArgs, ViaArg, connect, named, open_location, parse_rate,
 };
 use super::backup::inspect::describe;
 use super::backup::report::StageBar;
@@ -71,6 +71,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse_rate, default_value = "0")]
     rate_limit: u64,
     #[command(flatten)]
+    via: ViaArg,
+    #[command(flatten)]
     concurrency: ConcurrencyArg,
     #[command(flatten)]
     selection: SelectionArgs,
@@ -90,7 +92,7 @@ pub(crate) async fn run(
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let client = connect(connection).await?;
     let job = BackupJob::new(client.clone(), &location, limits, &bar).await;
-    let job = job.map_err(exit::from_backup)?;
+    let job = args.via.apply(job.map_err(exit::from_backup)?, &client, connection, false).await?;
     let report =
         if args.dry_run { job.plan_restore(&request).await } else { job.restore(&request).await };
     // A failed batch is rolled back in the background.

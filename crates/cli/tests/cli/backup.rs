@@ -6,6 +6,7 @@ mod contents;
 mod gaps;
 mod interrupted;
 mod locations;
+mod via_stores;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -22,6 +22,7 @@
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
 //! | `upgrade` | cluster versions, drains, checks of the configuration |
+//! | `zones` | preferred zones, and the settings for distant stores |
 //! | `readme` | examples of the README |
 //! | `crash` | durability after `kill -9` under write load |
 
@@ -50,3 +51,4 @@ mod txn;
 mod txn_service;
 mod upgrade;
 mod watch;
+mod zones;

@@ -5,18 +5,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kiva_api::store::{
     BroadcastStatus, ChangePage, ExtensionReply, ExtensionRequest, FindQuietRanges, KeyResult,
     KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply, ScanChanges,
     SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, IgnorePoison, RangeSet, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Key, RangeSet, RegionId, StoreId, Timestamp};
 use kiva_net::{Dialer, Http2Channel};
-use kiva_proto::kivapb::DigestRequest;
+use kiva_proto::kivapb::backups_client::BackupsClient;
 use kiva_proto::kivapb::changes_client::ChangesClient;
 use kiva_proto::kivapb::raw_snapshots_client::RawSnapshotsClient;
 use kiva_proto::kivapb::replicas_client::ReplicasClient;
+use kiva_proto::kivapb::{BackupTaskRequest, DigestRequest};
 use kiva_proto::kvrpcpb;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
@@ -24,6 +26,7 @@ use kiva_proto::tikvpb::tikv_client::TikvClient;
 use tonic::Status;
 
 use super::batch::{BatchStream, EMPTY_RESPONSE};
+use super::import::ImportRequest;
 use super::leader::PinnedCluster;
 use super::transfer::TransferMonitor;
 use super::{call_error, channel};
@@ -292,6 +295,43 @@ impl StorePort for GrpcStores {
             };
             let answer = connection.in_time(0, timeout, called).await?;
             Ok(FindQuietRanges::decode_reply(answer.into_inner())?)
+        })
+    }
+
+    fn import(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        commit_ts: Timestamp,
+        pairs: &[(Key, Option<Bytes>)],
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), CallError>> {
+        let request = ImportRequest::new(self.encode_context(context, timeout), commit_ts, pairs);
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            connection
+                .in_time(request.size(), timeout, request.send(connection.channel.clone()))
+                .await
+        })
+    }
+
+    fn run_backup_task(
+        &self,
+        store: &Arc<StoreInfo>,
+        task: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let cluster_id = self.cluster.get().copied().unwrap_or_default();
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            let mut client = BackupsClient::new(connection.channel.clone());
+            let called = async {
+                let answer = client.run_task(BackupTaskRequest { cluster_id, task }).await;
+                answer.map_err(|status| call_error(&status, "RunTask"))
+            };
+            Ok(connection.in_time(0, timeout, called).await?.into_inner().outcome)
         })
     }
 

@@ -42,6 +42,27 @@ fn reads_are_spread_over_all_replicas() {
     }
 }
 
+#[test]
+fn reads_stay_in_the_zone_of_the_client_while_it_has_a_replica() {
+    for (read_from, mode) in READ_MODES {
+        let (world, _) = world(read_from);
+        let client = world.client().in_zone("zone-3");
+        let snapshot = client.snapshot(world.run(client.timestamp()).unwrap());
+        let snapshot = snapshot.with_read_from(read_from);
+        world.stores().tick(2);
+        let read = || {
+            world.trace();
+            for _ in 0..20 {
+                assert_eq!(world.run(snapshot.get("a")), Ok(Some("a".into())));
+            }
+            world.trace().iter().filter(|it| **it == format!("s3 KvGet r1 a{mode}")).count()
+        };
+        assert_eq!(read(), 20);
+        world.state().down.insert(3);
+        assert_eq!(read(), 0);
+    }
+}
+
 /// After any error the leader is asked at once, and its route stays cached.
 #[test]
 fn a_read_falls_back_to_the_leader_when_a_replica_fails() {

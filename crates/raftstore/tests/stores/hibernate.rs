@@ -1,10 +1,11 @@
 //! Hibernation: idle regions cause no load, and fail over as fast as busy ones.
 
-use kiva_base::{Epoch, Timestamp, fixtures};
+use kiva_base::{Epoch, KeyRange, Timestamp, fixtures};
 use kiva_raftstore::command::PeerChange;
-use kiva_raftstore::limits::CONCURRENT_ELECTIONS_MAX;
+use kiva_raftstore::limits::{CONCURRENT_ELECTIONS_MAX, ROLL_CALL_TIMEOUT};
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
+use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 use kiva_testkit::stepped::{self, TestCluster, TestMachine, full_region, peer};
 
@@ -295,4 +296,88 @@ fn a_requested_region_elects_its_leader_first() {
 fn an_unnoticed_store_failure_is_detected() {
     let test = hibernating_regions_of_a_dead_store_elect_new_leaders_in_time;
     assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::DeadStoreIgnored, test));
+}
+
+/// Returns the number of regions that store 1 knows that it leads.
+fn confirmed(cluster: &mut TestCluster) -> usize {
+    let router = cluster.router(1);
+    let all = KeyRange::ALL;
+    let mut view = Box::pin(router.leaders_view(&all, |_| true));
+    let answered = cluster.poll(&mut view);
+    let waited = || {
+        cluster.advance(ROLL_CALL_TIMEOUT);
+        cluster.run(view)
+    };
+    answered.unwrap_or_else(waited).leaders.len()
+}
+
+/// Returns the stores that serve a stale read of a key.
+fn stale_readers(cluster: &TestCluster, key: &str, ts: u64) -> Vec<u64> {
+    let serves = |store: &u64| {
+        let context = stepped::context(&cluster.peer_for_key(*store, key));
+        let replica =
+            cluster.router(*store).replica(&RequestContext { replica_read: true, ..context });
+        replica.is_ok_and(|replica| replica.stale_read_view(Timestamp(ts)).is_ok())
+    };
+    (1..=3).filter(serves).collect()
+}
+
+#[test]
+fn a_roll_call_confirms_all_leaders_with_a_message_per_store_and_wakes_none() {
+    let mut cluster = hibernating(5);
+    cluster.sent.clear();
+    assert_eq!(confirmed(&mut cluster), 5);
+    assert_eq!((cluster.sent.len(), awake(&cluster)), (4, 0));
+    cluster.isolate(3);
+    assert_eq!(confirmed(&mut cluster), 5, "a majority is enough");
+}
+
+#[test]
+fn a_roll_call_does_not_confirm_a_leader_that_was_replaced_in_its_sleep() {
+    let mut cluster = hibernating(1);
+    assert_eq!(confirmed(&mut cluster), 1);
+    cluster.message_filter = Box::new(|it| it.from.store.get() != 1 && it.to.store.get() != 1);
+    // Store 1 stands still, as a paused machine does.
+    let paused = cluster.stores.remove(&1).unwrap();
+    cluster.tick(100);
+    assert!(cluster.leader().is_some());
+    cluster.stores.insert(1, paused);
+    cluster.message_filter = Box::new(|it| matches!(it.content, Content::RollCall(_)));
+    assert!(cluster.peer_info(1).is_leader());
+    assert_eq!(confirmed(&mut cluster), 0);
+}
+
+#[test]
+fn hibernating_followers_serve_stale_reads_unless_their_region_has_locks() {
+    let mut cluster = hibernating(3);
+    let locked = cluster.region(1, "b").id;
+    let router = cluster.router(1);
+    cluster.run(router.advance_idle_safe_ts(|| (Timestamp(500), vec![locked])));
+    cluster.run_until_idle();
+    assert_eq!(stale_readers(&cluster, "a", 500), [1, 2, 3]);
+    cluster.run_until_idle();
+    assert_eq!(awake(&cluster), 0);
+    assert_eq!(stale_readers(&cluster, "a", 501), [0; 0]);
+    assert_eq!(stale_readers(&cluster, "b", 500), [0; 0]);
+}
+
+#[test]
+fn the_election_timeout_changes_for_awake_and_hibernating_regions() {
+    let mut cluster = hibernating(2);
+    stepped::put(&mut cluster, 1, "a").unwrap();
+    let set = |cluster: &mut TestCluster, ticks: u32| {
+        for store in [2, 3] {
+            cluster.router(store).set_election_timeout(Options::new(0).tick * ticks);
+        }
+    };
+    let led = |cluster: &TestCluster| {
+        cluster.regions(2).iter().filter(|it| it.2.is_some_and(|it| it != 1)).count()
+    };
+    set(&mut cluster, 60);
+    cluster.stores.remove(&1);
+    cluster.tick(50);
+    assert_eq!(led(&cluster), 0);
+    set(&mut cluster, 0);
+    cluster.tick(45);
+    assert_eq!(led(&cluster), 2);
 }

@@ -104,3 +104,45 @@ impl Scheduler {
         run(SchedulingContext { regions, cluster, now, started, new_peer_id: &mut ids })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use kiva_base::{ClusterId, ManualClock};
+    use kiva_engine::memory::MemoryEngine;
+
+    use super::*;
+    use crate::flaw::SchedulerFlaws;
+    use crate::{Options, Store, StoreStats};
+
+    /// A call that needed the placer would never return.
+    #[test]
+    fn heartbeats_lookups_and_timestamps_go_on_during_a_decision() {
+        let cluster_id_if_new = ClusterId::new(1).unwrap();
+        let options = Options {
+            cluster_id_if_new,
+            settings: Default::default(),
+            flaws: SchedulerFlaws::NONE,
+        };
+        let clock = Arc::new(ManualClock::new(Moment::default(), 1_000_000));
+        let scheduler =
+            Scheduler::open_single(Arc::new(MemoryEngine::new()), clock, options).unwrap();
+        let report = RegionHeartbeat::healthy(&[1]);
+        let store = Store::new(report.region.peers[0].store, String::new());
+        scheduler.ids(10_000).now_or_never().unwrap().unwrap();
+        scheduler.bootstrap(store, report.clone()).now_or_never().unwrap().unwrap();
+
+        let grown = RegionHeartbeat { size_bytes: 77, ..report };
+        let id = grown.region.id;
+        scheduler.with_context(|_, context| {
+            scheduler.accept_heartbeat(grown.clone()).unwrap();
+            scheduler.on_store_heartbeat(1, StoreStats::default()).unwrap();
+            scheduler.maintain().now_or_never().unwrap().unwrap();
+            scheduler.timestamps(1).now_or_never().unwrap().unwrap();
+            assert_eq!(*scheduler.region_by_id(id.get()).unwrap().unwrap(), grown);
+            assert_ne!(**context.regions.by_id(id).unwrap(), grown);
+        });
+        scheduler
+            .with_context(|_, context| assert_eq!(**context.regions.by_id(id).unwrap(), grown));
+    }
+}

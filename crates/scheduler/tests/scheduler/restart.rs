@@ -3,6 +3,7 @@
 
 mod clocks;
 mod gc;
+mod many_regions;
 mod range_journal;
 
 use std::sync::Arc;

@@ -380,6 +380,9 @@ impl<'a> StoreStart<'a> {
         let connections = self.config.connections;
         let schedulers = self.schedulers.clone();
         let access = ClusterAccess { dialer: self.dialer.clone(), schedulers };
+        #[cfg(feature = "backup")]
+        let backups =
+            crate::service::backups::BackupService::new(local, access.clone(), stop.clone());
         let txn = TxnHost::new(Some(access), as_usize(self.memory.requests), stop.clone());
         let make = move || {
             let wakeups = WakeBatch::default();
@@ -407,6 +410,8 @@ impl<'a> StoreStart<'a> {
                 .add_service(replicas.clone().into_server())
                 .add_service(recovery.clone().into_server())
                 .add_service(health_service);
+            #[cfg(feature = "backup")]
+            let grpc = grpc.add_service(backups.clone().into_server());
             let pages = http::with_server_header(SERVER_NAME, HttpRouter::new());
             txn.mount(PortService::new(grpc, pages))
                 .with_memory_accounting(StoreAdmission {

@@ -40,6 +40,24 @@ fn round_of(envelope: &Envelope) -> u64 {
     }
 }
 
+#[test]
+fn frames_are_compressed_only_between_zones() {
+    for (zones, shrinks) in [(["a", "b"], true), (["a", "a"], false), (["a", ""], false)] {
+        let address_book = AddressBook::default();
+        let setup = |zone| NodeSetup::new(&address_book).in_zone(zone);
+        let mut one = Node::start(1, &address_book, setup(zones[0]));
+        let mut two = Node::start(2, &address_book, setup(zones[1]));
+        // The first frames may leave before the receiver has asked for compression.
+        for _ in 0..200 {
+            one.transport.send(store(2), append(9, 2, 50_000));
+            one.transport.flush();
+            assert_eq!(two.events.envelope(), append(9, 2, 50_000));
+        }
+        let sent = one.network.traffic().sent.load(std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(sent < 200 * 50_000, shrinks, "{sent} bytes with {zones:?}");
+    }
+}
+
 /// Covers OPT-msg-batch-wire.
 #[test]
 fn what_is_sent_arrives_in_order() {

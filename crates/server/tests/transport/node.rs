@@ -95,6 +95,11 @@ impl NodeSetup {
             clock: Arc::new(SystemClock),
         }
     }
+
+    pub(crate) fn in_zone(mut self, zone: &str) -> Self {
+        self.options.zone = Some(zone.to_owned()).filter(|zone| !zone.is_empty());
+        self
+    }
 }
 
 /// Store that serves its peers.
@@ -102,7 +107,7 @@ pub(crate) struct Node {
     pub(crate) transport: GrpcTransport,
     pub(crate) address: SocketAddr,
     pub(crate) events: Events,
-    network: Network,
+    pub(crate) network: Network,
     serving: Option<(ShutdownTrigger, RunningServer)>,
 }
 

@@ -102,6 +102,21 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
     assert_eq!(one.events.feedback(), ended(4, 2, true));
 }
 
+#[test]
+fn a_snapshot_between_zones_arrives_whole() {
+    let address_book = AddressBook::default();
+    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book).in_zone("a"));
+    let mut two = Node::start(2, &address_book, NodeSetup::new(&address_book).in_zone("b"));
+    for round in 0..100 {
+        one.transport.send(store(2), heartbeat(4, 2, round));
+        one.transport.flush();
+        two.events.envelope();
+    }
+    one.transport.send_snapshot(store(2), snapshot(4, 17, 2, &GeneratedView::new(50, MIB / 10)));
+    assert_eq!(two.events.snapshot().1.totals().pairs, 50);
+    assert_eq!(one.events.feedback(), ended(4, 2, true));
+}
+
 /// One snapshot is stuck at the receiver's disk, and another waits for its slot.
 #[test]
 fn a_slow_receiver_pins_no_outdated_view() {
@@ -344,7 +359,7 @@ fn messages(envelope: &Envelope, view: &GeneratedView) -> Vec<SendSnapshotReques
     let announcement = SendSnapshotRequest {
         greeting: Some(greeting(1, 2)),
         envelope: encode_frames(std::slice::from_ref(envelope), usize::MAX).remove(0),
-        chunk: Bytes::new(),
+        ..Default::default()
     };
     let mut messages = vec![announcement];
     while let Some(chunk) = builder.next_chunk().unwrap() {

@@ -218,7 +218,7 @@ impl SchedulerPort for WorldPorts {
                 state: StoreStatus::Up,
                 version: String::new(),
                 status_address: String::new(),
-                labels: vec![],
+                labels: vec![(kiva_base::ZONE_LABEL.to_owned(), format!("zone-{id}"))],
             })
         })
     }

@@ -275,6 +275,9 @@ impl PlacementModel {
         for store in &stores {
             model.add_store(*store);
         }
+        for (name, value) in topology.scheduler_settings {
+            complete(model.scheduler.set_setting(name, value));
+        }
         model.send_store_heartbeats();
         for number in 0..case.regions {
             let region = region(number);

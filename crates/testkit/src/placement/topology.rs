@@ -24,12 +24,20 @@ pub struct Topology {
     pub disks: &'static [u64],
     /// Demands a voter on an SSD, and a learner in the first zone.
     pub has_rules: bool,
+    /// Settings of the scheduler, each with its value.
+    pub scheduler_settings: &'static [(&'static str, &'static str)],
 }
 
 impl Topology {
     /// Three zones, which placement ignores.
-    pub const FLAT: Self =
-        Self { zones: 3, levels: &[], is_unequal: false, disks: &[], has_rules: false };
+    pub const FLAT: Self = Self {
+        zones: 3,
+        levels: &[],
+        is_unequal: false,
+        disks: &[],
+        has_rules: false,
+        scheduler_settings: &[],
+    };
     /// Three zones, which keep the replicas apart.
     pub const ZONES: Self = Self { levels: &["zone"], ..Self::FLAT };
 

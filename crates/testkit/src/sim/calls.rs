@@ -15,7 +15,7 @@ use super::Host;
 
 /// Id of a call, unique within a run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct CallId(u64);
+pub struct CallId(pub(crate) u64);
 
 /// Request to be sent by the simulation.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -113,6 +113,8 @@ pub struct SimCluster {
     replies: Replies,
     /// Commands in progress, with the executing store and the client.
     running_commands: BTreeMap<CallId, (Host, Host)>,
+    /// Location of backups that the stores can reach.
+    backup_location: Option<kiva_backup::BackupLocation>,
     invariants: InvariantChecker,
     last_stream: u64,
     crash_injector: CrashInjector,
@@ -171,6 +173,7 @@ impl SimCluster {
             spawner: sim.executor.spawner(Host::Simulator),
             replies: Replies::default(),
             running_commands: BTreeMap::new(),
+            backup_location: None,
             invariants: InvariantChecker::new(config.garbage_filter()),
             last_stream: 0,
             crash_injector: CrashInjector::new(

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kiva_backup::{
     BackupBase, BackupError, BackupJob, BackupLocation, BackupProgress, BackupRequest, BackupScope,
-    DataSet, LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
+    DataSet, LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, StoreWorkers, TransferLimits,
 };
 use kiva_base::clock::with_timeout;
 use kiva_base::{IgnorePoison, Key, KeyRange, RangeSet, Timestamp};
@@ -54,6 +54,8 @@ pub struct BackupWorkload {
 #[derive(Default)]
 struct BackupModel {
     is_stopped: bool,
+    /// True if the stores can reach the location; decided by the first job.
+    is_mounted: Option<bool>,
     /// All pairs, as they were read at a timestamp.
     moments: BTreeMap<Timestamp, Pairs>,
     /// Imported keys, with the moments that were read without them and may be restored with them.
@@ -141,10 +143,17 @@ impl BackupWorkload {
         self.lock().is_stopped
     }
 
-    async fn job(&self, client: &WorkloadClient) -> Result<BackupJob<'_>, BackupError> {
+    /// Returns a job. Most run on the stores, or try to.
+    async fn job(&self, client: &mut WorkloadClient) -> Result<BackupJob<'_>, BackupError> {
         let concurrency = NonZeroUsize::MIN.saturating_add(1);
         let limits = TransferLimits { concurrency, bytes_per_s: None };
-        BackupJob::new(cluster(client), &self.location, limits, self).await
+        let is_mounted = *self.lock().is_mounted.get_or_insert_with(|| client.rng.index(4) > 0);
+        if is_mounted {
+            client.kv.mount(self.location.clone());
+        }
+        let job = BackupJob::new(cluster(client), &self.location, limits, self).await?;
+        let terms = StoreWorkers { are_required: is_mounted, have_tls: true, have_own_rate: false };
+        if client.rng.index(3) == 0 { Ok(job) } else { job.on_stores(terms).await }
     }
 
     async fn change_keys(&self, mut client: WorkloadClient) -> Result<(), Box<dyn Error>> {
@@ -238,7 +247,7 @@ impl BackupWorkload {
     }
 
     async fn back_up(&self, mut client: WorkloadClient) -> Result<(), BackupError> {
-        let job = self.job(&client).await?;
+        let job = self.job(&mut client).await?;
         create_full(&job).await?;
         while !self.is_stopped() {
             let mut log = job.start_log(HOLD, HOLD, None).await?;
@@ -369,7 +378,7 @@ impl BackupWorkload {
 
     /// Checks that the feed and the log have everything, once the last change has ended.
     async fn check_end(&self, mut client: WorkloadClient) -> Result<(), Box<dyn Error>> {
-        let job = self.job(&client).await?;
+        let job = self.job(&mut client).await?;
         let mut log = job.start_log(HOLD, HOLD, None).await?;
         let (found, expected) = loop {
             let (ts, expected) = read(&client, "").await;

@@ -9,15 +9,16 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use kiva_backup::{
     BackupCompression, BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds,
-    TransferLimits,
+    StoreWorkers, TransferLimits,
 };
-use kiva_base::Feature;
+use kiva_base::{Feature, ZONE_LABEL};
 use kiva_client::{ApiVersion, Client, Options};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::CliError;
 use kiva_console::output::note;
 use kiva_console::range::{range_of_flags, refuse_empty};
+use kiva_net::Dialer;
 
 use super::report::StageBar;
 use crate::ctl::DEFAULT_KEYSPACE;
@@ -123,7 +124,7 @@ impl SelectionArgs {
 /// Flag for the number of workers.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ConcurrencyArg {
-    /// Number of regions or files in progress; each takes about 64 MiB of memory
+    /// Regions or files in progress, here or on each store; each takes about 64 MiB of memory
     #[arg(long, value_name = "N", default_value = "4")]
     concurrency: NonZeroUsize,
 }
@@ -138,6 +139,68 @@ impl ConcurrencyArg {
     pub(crate) fn with_rate(self, bytes_per_s: Option<NonZeroU64>) -> TransferLimits {
         TransferLimits { concurrency: self.concurrency, bytes_per_s }
     }
+}
+
+/// Flag for the way that the data takes.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct ViaArg {
+    /// Processes that read and write the data files
+    #[arg(long, value_enum, value_name = "WAY", default_value = "auto")]
+    via: ViaName,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ViaName {
+    /// The stores where they can, and otherwise this command
+    Auto,
+    /// The stores, in parallel; they must reach the location
+    Stores,
+    /// This command
+    Command,
+}
+
+impl ViaArg {
+    /// Lets the stores do the work of a job, if that is wanted and the cluster is new enough.
+    pub(crate) async fn apply<'a>(
+        self,
+        job: BackupJob<'a>,
+        client: &Client,
+        connection: &ConnectionArgs,
+        have_own_rate: bool,
+    ) -> Result<BackupJob<'a>, CliError> {
+        let are_required = self.via == ViaName::Stores;
+        if self.via == ViaName::Command {
+            return Ok(job);
+        }
+        // An old scheduler does not tell its version.
+        let status = client.scheduler().upgrade_status().await;
+        if !status.is_ok_and(|it| it.cluster_version.allows(Feature::BackupWorkers)) {
+            let error = CliError::refused("--via stores needs cluster version 5");
+            return if are_required {
+                Err(error.with_hint("see `kiva ctl upgrade status`"))
+            } else {
+                Ok(job)
+            };
+        }
+        let have_tls = matches!(connection.dialer()?, Dialer::Tls(_));
+        let terms = StoreWorkers { are_required, have_tls, have_own_rate };
+        job.on_stores(terms).await.map_err(exit::from_backup)
+    }
+}
+
+/// Returns a client that reads from the replicas in a zone, which must have a store.
+pub(crate) async fn in_zone(client: Client, zone: Option<&str>) -> Result<Client, CliError> {
+    let Some(zone) = zone else { return Ok(client) };
+    let stores = client.scheduler().stores().await?;
+    let mut labels = stores.iter().flat_map(|store| &store.labels);
+    if !labels.any(|(name, value)| name == ZONE_LABEL && value == zone) {
+        return Err(CliError::usage(format!(
+            "no store has the label zone={}",
+            zone.escape_debug()
+        ))
+        .with_hint("`kiva ctl store list` shows the labels"));
+    }
+    Ok(client.in_zone(zone))
 }
 
 /// Flag for the compression of new files.

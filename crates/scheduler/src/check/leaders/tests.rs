@@ -70,3 +70,19 @@ fn only_a_healthy_voter_can_lead() {
     assert_eq!(to(&RegionHeartbeat { is_joint: true, ..region() }, &cluster), None);
     assert_eq!(to(&RegionHeartbeat { leader: None, ..region() }, &cluster), None);
 }
+
+#[test]
+fn leaders_go_to_the_first_preferred_zone_that_can_lead_and_stay() {
+    let mut cluster = ClusterView::located(&["a/1", "b/1", "c/1"], 3);
+    let prefer = |cluster: &mut ClusterView, zones| {
+        std::sync::Arc::make_mut(&mut cluster.config).set("leader-zones", zones).unwrap();
+        to(&region(), cluster)
+    };
+    assert_eq!(prefer(&mut cluster, "c,b"), Some(3));
+    cluster.stores.get_mut(&StoreId::new(3).unwrap()).unwrap().stats.is_busy = true;
+    assert_eq!(prefer(&mut cluster, "c,b"), Some(2));
+    assert_eq!(prefer(&mut cluster, "c,a"), None);
+    cluster.stores.get_mut(&StoreId::new(1).unwrap()).unwrap().leaders = 100;
+    assert_eq!(prefer(&mut cluster, "a"), None, "the zone comes before the balance");
+    assert_eq!(prefer(&mut cluster, ""), Some(2));
+}

@@ -97,3 +97,18 @@ fn equal_shares_are_not_worth_a_shared_zone() {
     let plan = balance::next_data_move(&regions, &cluster, &mut next, |_| true);
     assert_eq!(moved(plan.map(|(_, plan)| plan)), Some((3, 4)));
 }
+
+#[test]
+fn with_an_isolation_level_a_lost_peer_is_replaced_only_within_its_zone() {
+    let repair = |level, down, stores: &[u64]| {
+        let mut cluster = cluster(5, &["zone", "host"]);
+        std::sync::Arc::make_mut(&mut cluster.config).set("isolation-level", level).unwrap();
+        let down = cluster.stores.get_mut(&StoreId::new(down).unwrap()).unwrap();
+        down.health = crate::cluster::StoreHealth::Down;
+        moved(replicas(&RegionHeartbeat::healthy(stores), &cluster))
+    };
+    assert_eq!(repair("", 5, &[1, 3, 5]), Some((5, 4)));
+    assert_eq!(repair("host", 5, &[1, 3, 5]), Some((5, 4)));
+    assert_eq!(repair("zone", 5, &[1, 3, 5]), None);
+    assert_eq!(repair("zone", 3, &[1, 3, 5]), Some((3, 4)));
+}

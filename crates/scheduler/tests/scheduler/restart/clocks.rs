@@ -17,7 +17,7 @@ const HOUR_MS: i64 = 3_600_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Records that every member finds.
-struct SharedRecords(MemoryEngine);
+pub(super) struct SharedRecords(pub(super) MemoryEngine);
 
 impl RecordStorage for SharedRecords {
     fn save(&self, records: WriteBatch) -> BoxFuture<'static, Result<(), LeadershipLost>> {

@@ -38,7 +38,8 @@ struct Administrator {
 pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
     let mut this = Administrator { ports, hosts, rng };
     this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
-    loop {
+    for election_timeout_ms in ["0", "1200"].into_iter().cycle() {
+        this.set("election-timeout-ms", election_timeout_ms.to_owned()).await;
         this.rng.shuffle(&mut this.hosts);
         match this.rng.index(9) {
             0 => this.empty_directories().await,
@@ -309,11 +310,12 @@ impl Administrator {
     }
 
     async fn set_replicas(&self, replicas: usize) {
-        let value = replicas.to_string();
-        self.with(move |it| {
-            it.scheduler.accepted(it.scheduler.leader.set_setting("replicas", &value))
-        })
-        .await;
+        self.set("replicas", replicas.to_string()).await;
+    }
+
+    async fn set(&self, name: &'static str, value: String) {
+        self.with(move |it| it.scheduler.accepted(it.scheduler.leader.set_setting(name, &value)))
+            .await;
     }
 
     async fn stop(&self, hosts: &[Host]) {

@@ -1,5 +1,7 @@
 //! Bulk imports and range deletions on a store, in the place of their gRPC services.
 
+use bytes::Bytes;
+use kiva_base::{Key, Timestamp};
 use kiva_kv::import::UploadId;
 use kiva_kv::{CommandContext, DeleteVersions, Error};
 
@@ -13,25 +15,32 @@ pub(super) async fn execute(
     services: &StoreServices,
     target: &CommandContext,
 ) -> Result<StoreReply, Error> {
-    let StoreServices { executor, importer } = services;
     match request {
         BulkRequest::Delete(keys) => {
             let command = DeleteVersions { start: keys.start, end: keys.end, notify_only: false };
-            executor.delete_versions(target, command).await?;
+            services.executor.delete_versions(target, command).await?;
         }
         BulkRequest::Import(ts, keys, value) => {
-            let version = target.epoch.map_or(0, |epoch| epoch.version);
-            // Each import has its own timestamp.
-            let name = u128::from(ts.0).to_be_bytes();
-            let id = UploadId { name, region: target.region, version };
-            let Some(mut upload) = importer.begin(id).await? else {
-                return Ok(StoreReply::Refused);
-            };
-            let pairs = Vec::from_iter(keys.into_iter().map(|key| (key, Some(value.clone()))));
-            upload.append(ts, pairs).await?;
-            importer.finish(upload).await?;
-            importer.ingest(target, id).await?;
+            let pairs = keys.into_iter().map(|key| (key, Some(value.clone())));
+            import(services, target, ts, pairs.collect()).await?;
         }
     }
     Ok(StoreReply::Done)
+}
+
+/// Uploads pairs, and ingests them.
+pub(super) async fn import(
+    StoreServices { importer, .. }: &StoreServices,
+    target: &CommandContext,
+    ts: Timestamp,
+    pairs: Vec<(Key, Option<Bytes>)>,
+) -> Result<(), Error> {
+    let version = target.epoch.map_or(0, |epoch| epoch.version);
+    // Each import has its own timestamp.
+    let id = UploadId { name: u128::from(ts.0).to_be_bytes(), region: target.region, version };
+    if let Some(mut upload) = importer.begin(id).await? {
+        upload.append(ts, pairs).await?;
+        importer.finish(upload).await?;
+    }
+    importer.ingest(target, id).await
 }

@@ -262,6 +262,10 @@ impl KvClient for SimClient {
         Some(self.txn_client.clone())
     }
 
+    fn mount(&self, location: kiva_backup::BackupLocation) {
+        self.ports.handle.post(|cluster, _| cluster.backup_location = Some(location));
+    }
+
     fn large_txn(
         &self,
         request: manual_large_txn::LargeTxnRequest,
@@ -356,6 +360,8 @@ pub(super) async fn serve(
         | RequestBody::Serializable(_)
         | RequestBody::Extension(_)
         | RequestBody::FindQuietRanges(_)
+        | RequestBody::Import(..)
+        | RequestBody::BackupTask(_)
         | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")
         }

@@ -13,7 +13,7 @@ use kiva_api::store::{
     SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, IgnorePoison, KeyRange, RangeSet, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Key, KeyRange, RangeSet, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
     Spawn, StoreInfo, StorePort, StoreStatus,
@@ -24,7 +24,7 @@ use kiva_scheduler::{Error as SchedulerError, Keyspace, RegionHeartbeat, Schedul
 
 use super::handle::ClusterHandle;
 use super::keys;
-use super::message::{RequestBody, StoreReply, StoreRequest};
+use super::message::{OpaqueBytes, RequestBody, StoreReply, StoreRequest};
 use super::scheduler::{CLUSTER_ID, SimLeader};
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
@@ -265,6 +265,41 @@ impl StorePort for SimPorts {
             match reply.await? {
                 StoreReply::QuietRanges(reply) => *reply,
                 reply => panic!("unexpected reply to a search for quiet ranges: {reply:?}"),
+            }
+        })
+    }
+
+    fn import(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        commit_ts: Timestamp,
+        pairs: &[(Key, Option<Bytes>)],
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), CallError>> {
+        let body = RequestBody::Import(commit_ts, pairs.to_vec());
+        let reply = self.call_store(store, StoreRequest { target: target(context), body }, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::Imported(reply) => *reply,
+                reply => panic!("unexpected reply to an import: {reply:?}"),
+            }
+        })
+    }
+
+    fn run_backup_task(
+        &self,
+        store: &Arc<StoreInfo>,
+        task: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let body = RequestBody::BackupTask(OpaqueBytes(task));
+        let request = StoreRequest { target: CommandContext::default(), body };
+        let reply = self.call_store(store, request, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::BackupTask(outcome) => Ok(outcome.0),
+                reply => panic!("unexpected reply to a task: {reply:?}"),
             }
         })
     }

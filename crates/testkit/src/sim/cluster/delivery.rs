@@ -94,6 +94,8 @@ impl SimCluster {
                 | RequestBody::Extension(_)
                 | RequestBody::ScanChanges(_)
                 | RequestBody::FindQuietRanges(_)
+                | RequestBody::Import(..)
+                | RequestBody::BackupTask(_)
                 | RequestBody::RawSnapshot(_)
         );
         let machine = &self.machines[Self::position(host)];
@@ -114,6 +116,11 @@ impl SimCluster {
         let services = process.services.clone();
         let scheduler = process.scheduler.clone();
         let etcd = process.etcd.clone();
+        let worker = matches!(request.body, RequestBody::BackupTask(_)).then(|| {
+            let client = self.client_ports(host, call.0).connect_as(kiva_client::ApiVersion::V1);
+            let location = self.backup_location.clone();
+            kiva_backup::BackupWorker::new(client.on_store(machine.dir.id)).with_memory(location)
+        });
         if is_command {
             self.running_commands.insert(call, (host, client));
         }
@@ -130,6 +137,14 @@ impl SimCluster {
                     let spawn = |expiry| spawner.start("snapshot expiry", expiry);
                     let reply = services().executor.raw_snapshot(*call, spawn).await;
                     StoreReply::RawSnapshot(Box::new(reply.map_err(call_error)))
+                }
+                (StoreRequest { body: RequestBody::BackupTask(task), .. }, _) => {
+                    let outcome = worker.expect("it was made above").run(&task.0, true).await;
+                    StoreReply::BackupTask(super::message::OpaqueBytes(outcome.into()))
+                }
+                (StoreRequest { body: RequestBody::Import(ts, pairs), target }, _) => {
+                    let imported = super::bulk::import(services(), &target, ts, pairs).await;
+                    StoreReply::Imported(Box::new(imported.map_err(call_error)))
                 }
                 (request, _) => serve(services(), &scheduler, request).await,
             };

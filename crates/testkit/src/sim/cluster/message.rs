@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
-use kiva_base::{EncodedKey, Key, Peer, Region};
+use kiva_base::{EncodedKey, Key, Peer, Region, Timestamp};
 use kiva_kv::{ApiVersion, CommandContext, KeyMode};
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
@@ -80,6 +80,10 @@ pub(super) enum RequestBody {
     ScanChanges(Box<ScanChanges>),
     /// Its request for the ranges that need none.
     FindQuietRanges(Box<kiva_api::store::FindQuietRanges>),
+    /// Import of the real client.
+    Import(Timestamp, Vec<(Key, Option<Bytes>)>),
+    /// Task of a backup or a restore.
+    BackupTask(OpaqueBytes),
     /// Step of a raw snapshot of the real client.
     RawSnapshot(Box<RawSnapshotCall>),
     /// Request to the scheduler.
@@ -108,6 +112,8 @@ impl RequestBody {
             | Self::Extension(_)
             | Self::ScanChanges(_)
             | Self::FindQuietRanges(_)
+            | Self::Import(..)
+            | Self::BackupTask(_)
             | Self::RawSnapshot(_) => EncodedKey::default(),
         }
     }
@@ -148,6 +154,8 @@ pub(super) enum StoreReply {
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     Extension(Box<Result<kiva_api::store::ExtensionReply, kiva_client::rpc::CallError>>),
     ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),
+    Imported(Box<Result<(), kiva_client::rpc::CallError>>),
+    BackupTask(OpaqueBytes),
     QuietRanges(Box<Result<kiva_base::RangeSet, kiva_client::rpc::CallError>>),
     RawSnapshot(Box<Result<RawSnapshotReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
@@ -160,4 +168,14 @@ pub(super) enum StoreReply {
     Refused,
     /// Unknown outcome.
     Unknown,
+}
+
+/// Bytes that traces leave out, because they have the random names of files.
+#[derive(Clone)]
+pub(super) struct OpaqueBytes(pub(super) Bytes);
+
+impl std::fmt::Debug for OpaqueBytes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("…")
+    }
 }

@@ -1,0 +1,177 @@
+//! Dispatch of tasks to the stores that have their keys.
+//!
+//! A store that cannot use the location leaves its tasks to the command. The command also repeats
+//! what fails, so that it can tell the user, and choose another store.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kiva_base::StoreId;
+use kiva_client::rpc::{CallError, StoreStatus};
+use kiva_client::{Client, Key};
+use tokio::sync::Semaphore;
+
+use crate::error::BackupError;
+use crate::job::{BackupJob, RateLimit};
+use crate::limits::{TASK_BYTES_MAX, TASK_TIMEOUT};
+use crate::manifest::to_json;
+use crate::task::{BackupTask, TaskError, TaskOrder, TaskOutcome, TaskResult};
+
+/// Terms on which the stores do the work of a job.
+#[derive(Debug, Clone, Copy)]
+pub struct StoreWorkers {
+    /// True if the job fails instead of doing what a store cannot.
+    pub are_required: bool,
+    /// True if the connections have TLS, without which credentials and keys are not sent.
+    pub have_tls: bool,
+    /// True if each store has the whole rate limit.
+    pub have_own_rate: bool,
+}
+
+/// Stores of a job.
+pub(crate) struct Dispatcher {
+    terms: StoreWorkers,
+    /// Number of stores when the job began.
+    pub(crate) stores: usize,
+    workers: RefCell<BTreeMap<StoreId, Rc<StoreWorker>>>,
+    /// True once the user knows that the command does some of the work.
+    has_noted: Cell<bool>,
+}
+
+struct StoreWorker {
+    slots: Semaphore,
+    rate_limit: Option<Rc<RateLimit>>,
+    /// True if it has finished a task; false if it was unfit before that.
+    is_fit: Cell<Option<bool>>,
+}
+
+impl BackupJob<'_> {
+    /// Lets the stores copy between their regions and the location. The limit of concurrency then
+    /// applies to each of them.
+    pub async fn on_stores(mut self, terms: StoreWorkers) -> Result<Self, BackupError> {
+        if self.location.has_secrets() && !terms.have_tls {
+            let reason = "stores get credentials and encryption keys only over TLS";
+            return if terms.are_required {
+                Err(BackupError::StoreUnfit(reason.into()))
+            } else {
+                Ok(self)
+            };
+        }
+        let scheduler = self.client().scheduler();
+        let stores = self.retry(|| scheduler.stores()).await?;
+        let stores = stores.iter().filter(|it| it.state != StoreStatus::Tombstone).count().max(1);
+        let (workers, has_noted) = Default::default();
+        self.dispatcher = Some(Dispatcher { terms, stores, workers, has_noted });
+        Ok(self)
+    }
+
+    /// Returns true if the user has asked for the stores.
+    pub(crate) fn requires_stores(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|it| it.terms.are_required)
+    }
+
+    /// Runs a task on the store of a key. Returns `None` if it is left to the caller.
+    pub(crate) async fn dispatch(
+        &self,
+        client: &Client,
+        key: &Bytes,
+        task: &BackupTask,
+    ) -> Result<Option<TaskResult>, BackupError> {
+        let Some(dispatcher) = &self.dispatcher else { return Ok(None) };
+        self.retry(|| self.dispatch_once(dispatcher, client, key, task)).await
+    }
+
+    async fn dispatch_once(
+        &self,
+        dispatcher: &Dispatcher,
+        client: &Client,
+        key: &Bytes,
+        task: &BackupTask,
+    ) -> Result<Option<TaskResult>, BackupError> {
+        let (mode, is_read) =
+            (task.data_set().kind.mode(), matches!(task, BackupTask::Copy { .. }));
+        let store = client.store_of_key(&Key(key.clone()), mode, is_read).await?;
+        let worker = self.worker(dispatcher, store.id);
+        let _slot = worker.slots.acquire().await;
+        if worker.is_fit.get() == Some(false) {
+            return Ok(None);
+        }
+        // Each running task holds its limit, and paces itself with its share.
+        let limit = worker.rate_limit.as_ref().or(self.rate_limit.as_ref()).cloned();
+        let share =
+            |limit: &Rc<RateLimit>| limit.bytes_per_s.get() / (Rc::strong_count(limit) as u64 - 1);
+        let bytes_per_s = limit.as_ref().and_then(|limit| NonZeroU64::new(share(limit).max(1)));
+        let mut task = task.clone();
+        if let BackupTask::Write { commit_ts, .. } = &mut task {
+            *commit_ts = client.timestamp().await?;
+        }
+        let probed = if let BackupTask::Copy { part, .. } = &task {
+            Some(part.folder.clone())
+        } else {
+            None
+        };
+        let location = self.location.share().await?;
+        let order = TaskOrder { task, location, api_version: self.api_version, bytes_per_s };
+        let paced = bytes_per_s.map_or(0, |rate| TASK_BYTES_MAX / rate.get());
+        let timeout = TASK_TIMEOUT + Duration::from_secs(paced);
+        let began = self.elapsed();
+        let mut outcome =
+            decode(client.run_backup_task(&store, to_json(&order).into(), timeout).await);
+        if let (Ok(result), Some(folder), None) = (&outcome, probed, worker.is_fit.get())
+            && let Err(error) = self.location.check_readable(&folder, &result.files).await
+        {
+            outcome = Err(TaskError::Unfit(format!("its files are not readable here: {error}")));
+        }
+        match outcome {
+            Ok(result) => {
+                let (steps, bytes) = result.progress;
+                // An empty range proves nothing about the location.
+                worker.is_fit.set(worker.is_fit.get().or((bytes > 0).then_some(true)));
+                self.progress.advance(steps, bytes);
+                let paid = limit.map_or(began, |limit| began + limit.take(bytes, began));
+                self.clock().sleep(paid.saturating_sub(self.elapsed())).await;
+                Ok(Some(result))
+            }
+            Err(TaskError::Unfit(cause)) => {
+                let cause = format!("store {} cannot do its part: {cause}", store.id);
+                if dispatcher.terms.are_required {
+                    return Err(BackupError::StoreUnfit(cause));
+                }
+                worker.is_fit.set(worker.is_fit.get().or(Some(false)));
+                if !dispatcher.has_noted.replace(true) {
+                    self.progress
+                        .note(&format!("the data passes through this command, because {cause}"));
+                }
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn worker(&self, dispatcher: &Dispatcher, store: StoreId) -> Rc<StoreWorker> {
+        let new = || {
+            let own = self.rate_limit.as_ref().filter(|_| dispatcher.terms.have_own_rate);
+            Rc::new(StoreWorker {
+                slots: Semaphore::new(self.concurrency),
+                rate_limit: own.map(|limit| RateLimit::new(limit.bytes_per_s)),
+                is_fit: Cell::new(None),
+            })
+        };
+        dispatcher.workers.borrow_mut().entry(store).or_insert_with(new).clone()
+    }
+}
+
+fn decode(answer: Result<Bytes, CallError>) -> TaskOutcome {
+    match answer {
+        Ok(outcome) => serde_json::from_slice(&outcome)
+            .unwrap_or_else(|_| Err(TaskError::Unfit("its answer is malformed".to_owned()))),
+        Err(error @ (CallError::Unserved(_) | CallError::TurnedAway(_))) => {
+            Err(TaskError::Unfit(error.to_string()))
+        }
+        Err(error) => Err(TaskError::Unavailable(error.to_string())),
+    }
+}
