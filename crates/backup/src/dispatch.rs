@@ -92,8 +92,8 @@ impl BackupJob<'_> {
         key: &Bytes,
         task: &BackupTask,
     ) -> Result<Option<TaskResult>, BackupError> {
-        let (mode, is_read) =
-            (task.data_set().kind.mode(), matches!(task, BackupTask::Copy { .. }));
+        let mode = task.data_set().kind.mode();
+        let is_read = matches!(task, BackupTask::Copy { .. });
         let store = client.store_of_key(&Key(key.clone()), mode, is_read).await?;
         let worker = self.worker(dispatcher, store.id);
         let _slot = worker.slots.acquire().await;

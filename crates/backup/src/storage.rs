@@ -106,7 +106,8 @@ impl BackupLocation {
 
     fn open_s3(settings: S3Settings, url: Url) -> Result<Self, BackupError> {
         let store = Arc::new(settings.connect().map_err(BackupError::InvalidLocation)?);
-        let (shown, secrets) = (settings.to_string(), settings.secrets());
+        let shown = settings.to_string();
+        let secrets = settings.secrets();
         Ok(Self {
             secrets,
             s3: Some((url, store.clone())),

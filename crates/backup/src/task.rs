@@ -1,4 +1,5 @@
-//! Parts of a backup or a restore that a store can execute, and their outcomes. Both travel as JSON.
+//! Parts of a backup or a restore that a store can execute, and their outcomes. Both travel as
+//! JSON.
 
 use std::num::NonZeroU64;
 
@@ -28,8 +29,8 @@ pub(crate) enum BackupTask {
     Write {
         file: PlannedFile,
         target: RestoreTarget,
-        /// Timestamp of its transactional keys. The command allocates it, so that an attempt that it
-        /// has given up cannot overwrite the changes of later files.
+        /// Timestamp of its transactional keys. The command allocates it, so that an attempt that
+        /// it has given up cannot overwrite the changes of later files.
         #[serde(with = "timestamp")]
         commit_ts: Timestamp,
     },

@@ -68,7 +68,8 @@ async fn run_stores(
     instructions: &AtomicU64,
     on_reported: impl FnOnce(),
 ) -> Result<(), CliError> {
-    let (stores_per_zone, leaders) = (args.stores_per_zone.get().into(), args.leaders.get().into());
+    let stores_per_zone = args.stores_per_zone.get().into();
+    let leaders = args.leaders.get().into();
     let cluster = FakeCluster::create(&args.connection, stores_per_zone, leaders).await?;
     let mut running = Vec::new();
     for index in 0..cluster.stores() {

@@ -77,7 +77,8 @@ impl Client {
         limit: Timestamp,
         mut on_page: impl FnMut(ResolveResult),
     ) -> Result<(), TxnReadError> {
-        let (range, until) = (KeyRange::ALL, limit.prev());
+        let range = KeyRange::ALL;
+        let until = limit.prev();
         let request = FindQuietRanges { range, until, after: None, seen_at: Timestamp::MAX };
         let mut ranges = self.core.busy_ranges(&request).await?.ranges;
         while !ranges.is_empty() {
@@ -106,7 +107,8 @@ impl Client {
     ) -> (Option<KeyRange>, Result<ResolveResult, TxnReadError>) {
         let core = &self.core;
         let mut retry = core.retry_state(core.timeout);
-        let (start, end) = (Key(range.start().clone()), Key(range.end().clone()));
+        let start = Key(range.start().clone());
+        let end = Key(range.end().clone());
         let boundary = core.txn.boundary(&start.0);
         let limit = LOCKS_PAGE as usize;
         let command = KvRequest::ScanLock(ScanLock { max_version, start, end, limit });

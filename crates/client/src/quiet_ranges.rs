@@ -15,8 +15,8 @@ use crate::rpc::{CallError, RegionInfo, StoreInfo};
 
 /// Parts of a range that need a request.
 pub(crate) struct BusyRanges {
-    /// Ranges of transactional keys in wire form, ascending. Each is one region as far as the client
-    /// knows.
+    /// Ranges of transactional keys in wire form, ascending. Each is one region as far as the
+    /// client knows.
     pub(crate) ranges: Vec<KeyRange>,
     /// Number of all regions in the range.
     pub(crate) regions: usize,

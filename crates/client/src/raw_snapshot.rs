@@ -140,7 +140,8 @@ impl RawSnapshot {
     pub fn part(&self, range: &KeyRange) -> (Timestamp, Vec<(KeyRange, u64)>) {
         let codec = &self.core.raw;
         let (start, end) = codec.wire_range(range);
-        let (start, end) = (codec.boundary(&start), codec.upper_boundary(&end));
+        let start = codec.boundary(&start);
+        let end = codec.upper_boundary(&end);
         let first = self.regions.range::<Bytes, _>(..=&start).next_back().map_or(&start, |it| it.0);
         let regions = self.regions.range::<Bytes, _>(first..);
         let regions = regions.take_while(|(from, _)| end.is_empty() || **from <= end);

@@ -257,6 +257,6 @@ pub const LAST_FOLLOWER_ELECTION_TIMEOUTS: u32 = 60;
 /// Most regions in one message of a roll call: 60 KiB, so that it delays no heartbeat.
 pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;
 
-/// Longest wait for the answers to a roll call. Leaders stop to expect those of a silent store after
-/// an election timeout.
+/// Longest wait for the answers to a roll call. Leaders stop to expect those of a silent store
+/// after an election timeout.
 pub const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -140,7 +140,8 @@ impl LeaderLoop {
         // The read comes after all earlier writes, including writes of this member in this term
         // with an unknown result.
         let Ok(view) = replica.take_over().await else { return Ok(()) };
-        let (snapshot, clock) = ({ view }.snapshot, self.clock.clone());
+        let snapshot = { view }.snapshot;
+        let clock = self.clock.clone();
         let scheduler =
             Scheduler::open_without_regions(replica.clone(), snapshot, clock, self.flaws)?;
         info!(member = self.router.store().get(), "became leader of the scheduler");

@@ -2,11 +2,11 @@
 //! changes.
 //!
 //! The other methods are in submodules: `registration` for starting stores, `placement` for
-//! heartbeats, operators and store logs, `placer` for the coordinator's lock, `config` for settings and rules, `rule_groups` for the
-//! rules and labels of clients, `members` for the scheduler's own members, `gc` for safe points,
-//! `gc_tracker` for snapshots in use and stalled collection, `quotas` for resource groups, `time`
-//! for the reports of nodes and their clocks, `upgrade` for the cluster version and drains,
-//! `zones` for the settings that name zones.
+//! heartbeats, operators and store logs, `placer` for the coordinator's lock, `config` for settings
+//! and rules, `rule_groups` for the rules and labels of clients, `members` for the scheduler's own
+//! members, `gc` for safe points, `gc_tracker` for snapshots in use and stalled collection,
+//! `quotas` for resource groups, `time` for the reports of nodes and their clocks, `upgrade` for
+//! the cluster version and drains, `zones` for the settings that name zones.
 
 mod auth;
 mod backup;

@@ -37,7 +37,8 @@ pub struct FindQuietRanges {
     pub range: KeyRange,
     /// Timestamp of the read.
     pub until: Timestamp,
-    /// If set, [`ScanChanges`] from here on must find nothing, and locks count only as they do there.
+    /// If set, [`ScanChanges`] from here on must find nothing, and locks count only as they do
+    /// there.
     pub after: Option<Timestamp>,
     /// As in [`ScanChanges::seen_at`].
     pub seen_at: Timestamp,

@@ -32,7 +32,8 @@ impl BackupJob<'_> {
         let selected = file.keys.ranges().first().map(|keys| keys.start().clone());
         let first =
             target.target_key(selected.unwrap_or_default().max(file.entry.range.start().clone()));
-        let (file, target) = (file.clone(), target.clone());
+        let file = file.clone();
+        let target = target.clone();
         let task = BackupTask::Write { file, target, commit_ts: Timestamp::ZERO };
         Ok(self.dispatch(client, &first, &task).await?.map(|result| result.sum))
     }

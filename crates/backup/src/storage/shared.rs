@@ -64,7 +64,8 @@ impl SharedLocation {
             }
         };
         let key = self.key.map(|key| EncryptionKey::parse(key.as_bytes()).ok_or(invalid("no key")));
-        let (key, compression) = (key.transpose()?, self.compression);
+        let key = key.transpose()?;
+        let compression = self.compression;
         Ok(BackupLocation { key, compression, waits_for_outage: false, ..location })
     }
 }

@@ -197,7 +197,8 @@ impl<'a> FakeStore<'a> {
         regions: mpsc::Sender<u64>,
         starting: mpsc::UnboundedSender<()>,
     ) -> Result<(), CliError> {
-        let (stores, leaders) = (self.cluster.stores(), self.cluster.leaders);
+        let stores = self.cluster.stores();
+        let leaders = self.cluster.leaders;
         // Real stores have not started at the same moment.
         sleep(Duration::from_secs(self.index) / stores as u32).await;
         let mut starting = Some(starting);
@@ -219,7 +220,8 @@ impl<'a> FakeStore<'a> {
     async fn report_store(&self, second: u64) -> Result<(), Status> {
         let header = || self.cluster.header();
         let store_id = self.cluster.first_id + self.index;
-        let (mut pd, mut cluster) = (self.pd(), ClusterClient::new(self.channel.clone()));
+        let mut pd = self.pd();
+        let mut cluster = ClusterClient::new(self.channel.clone());
         let version = ClusterVersion::CURRENT.0;
         let report = ReportVersionRequest {
             header: header(),
@@ -238,7 +240,8 @@ impl<'a> FakeStore<'a> {
             pd.get_gc_safe_point(GetGcSafePointRequest { header: header() }).await?;
         }
         if second.is_multiple_of(10) {
-            let (capacity, available) = (4 << 40, 2 << 40);
+            let capacity = 4 << 40;
+            let available = 2 << 40;
             let stats = Some(StoreStats { store_id, capacity, available, ..Default::default() });
             pd.store_heartbeat(StoreHeartbeatRequest { header: header(), stats }).await?;
             let activity =

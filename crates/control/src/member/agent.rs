@@ -1,5 +1,5 @@
-//! Assembly and background work of a member: leading, placement, garbage collection, registration, and reports
-//! of its versions, clock and disk.
+//! Assembly and background work of a member: leading, placement, garbage collection, registration,
+//! and reports of its versions, clock and disk.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -319,7 +319,8 @@ impl MemberAgent {
         }
     }
 
-    /// Follows the cluster's version, time and timing. The leader also finishes an upgrade that is due.
+    /// Follows the cluster's version, time and timing. The leader also finishes an upgrade that is
+    /// due.
     async fn report(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
         let mut in_use = ClusterVersion::OLDEST;
         loop {

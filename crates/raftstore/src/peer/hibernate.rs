@@ -147,7 +147,8 @@ impl PeerFsm {
 
     /// Takes over the safe timestamp that roll calls have given the peer while it hibernated.
     pub(crate) fn keep_safe_ts(&mut self, ts: Timestamp) {
-        let (version, index) = (self.epoch().version, self.hot.state.applied.index);
+        let version = self.epoch().version;
+        let index = self.hot.state.applied.index;
         self.on_safe_ts(SafeTs { region: self.region, version, index, ts });
     }
 

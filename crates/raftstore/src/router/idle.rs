@@ -23,9 +23,10 @@ pub struct LeadersView {
 }
 
 impl Router {
-    /// Returns a view of the regions in `range` that this store leads and `is_wanted` accepts, which
-    /// is asked before the snapshot is taken. Leaders that neither a lease nor a roll call confirms
-    /// are left out. Does not count as a read, so regions may begin to hibernate all the same.
+    /// Returns a view of the regions in `range` that this store leads and `is_wanted` accepts,
+    /// which is asked before the snapshot is taken. Leaders that neither a lease nor a roll call
+    /// confirms are left out. Does not count as a read, so regions may begin to hibernate all the
+    /// same.
     ///
     /// All stores must know roll calls.
     pub async fn leaders_view(

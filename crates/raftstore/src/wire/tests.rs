@@ -389,7 +389,7 @@ fn malformed_frames_are_rejected() {
     assert_eq!(nowhere, DecodeError::Malformed("the id of a store"));
     let nobody = refused(&[0, 1, 2, 3, 0, 32, 5, 1, 12, 7]);
     assert_eq!(nobody, DecodeError::Malformed("the id of a peer"));
-    let kind = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 25, 7]);
+    let kind = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 26, 7]);
     assert_eq!(kind, DecodeError::Malformed("the kind of a message"));
     // A huge count of regions, and bytes for one.
     let many = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 19, 0xFF, 0xFF, 0x7F, 3, 9, 1]);

@@ -200,7 +200,8 @@ impl Setting {
             && self.is_portable()
     }
 
-    /// Returns false if the value fits only the zones of this cluster, so that backups leave it out.
+    /// Returns false if the value fits only the zones of this cluster, so that backups leave it
+    /// out.
     pub fn is_portable(&self) -> bool {
         !["leader-zones", "isolation-level"].contains(&self.name)
     }

@@ -96,7 +96,8 @@ impl Scheduler {
         run: impl FnOnce(SchedulingContext<'_>) -> T,
     ) -> T {
         let shared = &self.shared;
-        let (started, now) = (shared.started, shared.clock.now());
+        let started = shared.started;
+        let now = shared.clock.now();
         let cluster = shared.state().cluster(regions, started, now, shared.flaws);
         // Never saves. When the reserved ids are used up, a later patrol tries again, after a
         // request or the maintenance has reserved more.

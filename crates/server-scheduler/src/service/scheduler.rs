@@ -201,7 +201,8 @@ impl SchedulerService {
         &self.scheduler
     }
 
-    /// Runs a call that waits for placement or visits all regions, off the thread of the timestamps.
+    /// Runs a call that waits for placement or visits all regions, off the thread of the
+    /// timestamps.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Scheduler) -> T + Send + 'static,

@@ -78,7 +78,7 @@ impl PeersService {
             let message = tokio::select! {
                 biased;
                 () = self.shutdown.requested() => return Err(shutting_down()),
-                envelopes = delayed.next() => {
+                envelopes = delayed.next(&*self.shared.clock) => {
                     self.shared.inbox.deliver(envelopes);
                     continue;
                 }
@@ -88,7 +88,7 @@ impl PeersService {
             self.shared.traffic.received.fetch_add(frame.len() as u64, Ordering::Relaxed);
             let envelopes = decode_frame(decompress(frame, is_compressed)?)
                 .map_err(|error| Status::invalid_argument(format!("malformed frame: {error}")))?;
-            if let Some(envelopes) = delayed.hold(envelopes) {
+            if let Some(envelopes) = delayed.hold(envelopes, &*self.shared.clock) {
                 self.shared.inbox.deliver(envelopes);
             }
         }

@@ -8,9 +8,9 @@ use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_base::{Clock, Moment};
 use kiva_raftstore::transport::Envelope;
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
-use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 /// Header of a response that asks for compression, and its value.
@@ -48,7 +48,7 @@ pub(super) fn decompress(bytes: Bytes, is_compressed: bool) -> Result<Bytes, Sta
 /// Frames that have arrived, and wait for the time that a distant link would take.
 pub(super) struct DelayLine {
     delay: Duration,
-    frames: VecDeque<(Instant, Vec<Envelope>)>,
+    frames: VecDeque<(Moment, Vec<Envelope>)>,
 }
 
 impl DelayLine {
@@ -57,18 +57,24 @@ impl DelayLine {
     }
 
     /// Holds a frame back. Returns it if there is no delay.
-    pub(super) fn hold(&mut self, frame: Vec<Envelope>) -> Option<Vec<Envelope>> {
+    pub(super) fn hold(
+        &mut self,
+        frame: Vec<Envelope>,
+        clock: &dyn Clock,
+    ) -> Option<Vec<Envelope>> {
         if self.delay.is_zero() {
             return Some(frame);
         }
-        self.frames.push_back((Instant::now() + self.delay, frame));
+        self.frames.push_back((clock.now() + self.delay, frame));
         None
     }
 
     /// Waits until the oldest frame is due.
-    pub(super) async fn next(&mut self) -> Vec<Envelope> {
+    pub(super) async fn next(&mut self, clock: &dyn Clock) -> Vec<Envelope> {
         let Some((due, _)) = self.frames.front() else { return pending().await };
-        sleep_until(*due).await;
+        if *due > clock.now() {
+            clock.sleep(due.since(clock.now())).await;
+        }
         self.frames.pop_front().map(|(_, frame)| frame).unwrap_or_default()
     }
 }

@@ -15,7 +15,8 @@ pub(super) fn compare(check: &BackupCheck<'_>, source: ProcessCluster) -> Result
         Table::start(&["operation", "via", "seconds", "command's I/O per byte of the files"]);
     let run = |cluster: &ProcessCluster, operation: &[&str], via: &str| {
         let location = format!("{}/{via}", check.location);
-        let (before, began) = (io_bytes()?, Instant::now());
+        let before = io_bytes()?;
+        let began = Instant::now();
         cluster.ctl(&[operation, &[&location, "--rate-limit", "0", "--via", via]].concat())?;
         let seconds = format!("{:.1}", began.elapsed().as_secs_f64());
         let share = (io_bytes()? - before) / size_on_disk(location.as_ref());

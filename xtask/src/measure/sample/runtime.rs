@@ -62,6 +62,20 @@ pub(crate) fn sample_each_second<S: Send, T>(
     })
 }
 
+/// Runs `work` beside this many numbered workers, and returns their results.
+pub(crate) fn beside_workers<T: Send>(
+    count: usize,
+    worker: impl Fn(usize) -> T + Sync,
+    work: impl FnOnce(),
+) -> Vec<T> {
+    thread::scope(|scope| {
+        let worker = &worker;
+        let running = Vec::from_iter((0..count).map(|it| scope.spawn(move || worker(it))));
+        work();
+        running.into_iter().map(|it| it.join().expect("a worker does not panic")).collect()
+    })
+}
+
 /// Reads the threads that exist now.
 fn read_threads(tasks: &str) -> impl Iterator<Item = (String, f64)> {
     fs::read_dir(tasks).into_iter().flatten().flatten().filter_map(|task| {

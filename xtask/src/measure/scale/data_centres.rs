@@ -10,6 +10,7 @@ use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{ProcessCluster, Signal};
 
 use super::super::Harness;
+use super::super::sample::runtime::beside_workers;
 use super::super::table::Table;
 use super::{cut, key, seconds};
 use crate::servers;
@@ -61,7 +62,9 @@ fn start(harness: Harness<'_>, latency_ms: usize) -> Result<ProcessCluster> {
 fn lose_zone(cluster: &ProcessCluster, signal: Signal) -> Result<[String; 3]> {
     let began = Instant::now();
     let write = |writer: usize| {
-        let (mut committed, mut last, mut pause) = (Vec::new(), began, Duration::ZERO);
+        let mut committed = Vec::new();
+        let mut last = began;
+        let mut pause = Duration::ZERO;
         for number in (0..).take_while(|_| began.elapsed() < BEFORE + AFTER) {
             let key = format!("{}/{writer}/{number}", key((number * WRITERS + writer) % REGIONS));
             if cluster.ctl(&["txn", "put", &key, "value"]).is_ok() {
@@ -72,13 +75,11 @@ fn lose_zone(cluster: &ProcessCluster, signal: Signal) -> Result<[String; 3]> {
         }
         (committed, pause.max(last.elapsed()))
     };
-    let written = thread::scope(|scope| {
-        let writers = Vec::from_iter((0..WRITERS).map(|it| scope.spawn(move || write(it))));
+    let written = beside_workers(WRITERS, write, || {
         thread::sleep(BEFORE);
         for node in [Member(0), Store(0)] {
             cluster.process(node).send(signal);
         }
-        Vec::from_iter(writers.into_iter().map(|it| it.join().expect("a writer does not panic")))
     });
     let found = cluster.ctl(&["txn", "scan", "--limit", "1000000"])?;
     let keys = written.iter().flat_map(|(keys, _)| keys);

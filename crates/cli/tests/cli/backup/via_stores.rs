@@ -24,7 +24,8 @@ async fn stores_and_command_write_the_same_files_and_restore_each_others() {
     site.client.bulk_put((0..1_200).map(pair).collect()).await.expect("ready");
     site.client.raw().put("raw", "value").await.expect("ready");
     site.ctl("region split t/1150").done();
-    let [(_one, by_stores), (_other, by_command)] = [folder(), folder()];
+    let (_one, by_stores) = folder();
+    let (_other, by_command) = folder();
     site.json(&format!("backup create {by_stores} --via stores"));
     site.json(&format!("backup create {by_command} --via command"));
     assert_eq!(data_files(&by_stores).len(), 4);

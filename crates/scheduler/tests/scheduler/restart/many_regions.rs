@@ -43,7 +43,8 @@ fn a_new_leader_serves_timestamps_and_buries_no_store_before_it_has_its_regions(
     let offline = Store { state: StoreState::Offline, ..store };
     test.engine.write(&StateCommand::PutStore(offline.clone()).records()).unwrap();
     let records = Arc::new(SharedRecords(test.engine.clone()));
-    let (view, clock) = (test.engine.snapshot(), Arc::new(test.clock.clone()));
+    let view = test.engine.snapshot();
+    let clock = Arc::new(test.clock.clone());
     let next = Scheduler::open_without_regions(records, view, clock, SchedulerFlaws::NONE).unwrap();
     done(next.maintain()).unwrap();
     assert!(done(next.timestamps(1)).unwrap() > before);

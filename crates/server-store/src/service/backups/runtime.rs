@@ -49,7 +49,8 @@ impl WorkerThread {
         let (tasks, queue) = mpsc::unbounded_channel();
         let runtime =
             Builder::new_current_thread().enable_all().thread_name("backup-io").build()?;
-        let (store, access) = (self.store, self.access.clone());
+        let store = self.store;
+        let access = self.access.clone();
         let run = move || LocalSet::new().block_on(&runtime, serve(store, access, queue));
         thread::Builder::new().name("backup".to_owned()).spawn(run)?;
         Ok(known.insert(tasks).clone())
@@ -63,7 +64,8 @@ async fn serve(
 ) {
     let worker = Rc::new(OnceCell::new());
     while let Some(QueuedTask { task, is_authenticated, mut reply }) = queue.recv().await {
-        let (worker, access) = (worker.clone(), access.clone());
+        let worker = worker.clone();
+        let access = access.clone();
         let running = async move {
             let worker = worker.get_or_try_init(|| connect(store, access)).await?;
             Ok(worker.run(&task, is_authenticated).await)
