@@ -210,7 +210,10 @@ impl Node {
         let config = Config { election_ticks, ..self.state.config.clone() };
         config.check()?;
         self.state.config = config;
+        self.state.lease_grant.limit(election_ticks);
         if let Role::Follower(follower) = &mut self.role {
+            // From the start, so that it does not campaign while it grants a lease.
+            follower.restart_timer();
             follower.set_timeout(self.state.draw_timeout());
         }
         Ok(())

@@ -62,7 +62,7 @@ pub(crate) struct State {
 ///
 /// Invariants:
 /// - `(term, round)` never falls: a delayed message revokes nothing.
-/// - Only ticks shorten the lease; a renewal never does.
+/// - Only ticks and a new election timeout shorten the lease; a renewal never does.
 /// - `term` is at most the node's own term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LeaseGrant {
@@ -88,6 +88,11 @@ impl LeaseGrant {
         );
         assert!(ticks >= self.ticks, "a lease of {} ticks is shortened to {ticks}", self.ticks);
         *self = renewed;
+    }
+
+    /// Cuts the lease to a new election timeout, which still covers the leader's lease.
+    pub(crate) fn limit(&mut self, ticks: u32) {
+        self.ticks = self.ticks.min(ticks);
     }
 
     /// Advances the lease by one tick.

@@ -373,7 +373,11 @@ fn the_election_timeout_changes_for_awake_and_hibernating_regions() {
     let led = |cluster: &TestCluster| {
         cluster.regions(2).iter().filter(|it| it.2.is_some_and(|it| it != 1)).count()
     };
-    set(&mut cluster, 60);
+    // Lowered while the followers grant a longer lease.
+    for ticks in [60, 0, 60] {
+        set(&mut cluster, ticks);
+        stepped::put(&mut cluster, 1, "a").unwrap();
+    }
     cluster.stores.remove(&1);
     cluster.tick(50);
     assert_eq!(led(&cluster), 0);
