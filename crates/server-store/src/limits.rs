@@ -83,6 +83,10 @@ const _: () = assert!(STORE_WORKING_BYTES + STORE_CACHE_BYTES_MIN <= STORE_MEMOR
 /// Damaged regions that a report names: as many as a line of the status has room for.
 pub(crate) const DAMAGED_REPORTED_MAX: usize = 8;
 
-/// Tasks of backups and restores that a store runs at a time. Each takes about 64 MiB.
+/// Tasks of backups and restores that a store runs at a time, if its memory allows.
 #[cfg(feature = "backup")]
-pub(crate) const BACKUP_TASKS_MAX: usize = 8;
+pub(crate) const BACKUP_TASKS_MAX: u64 = 8;
+
+/// Memory of such a task: a file in plain and compressed form, and its records.
+#[cfg(feature = "backup")]
+pub(crate) const BACKUP_TASK_BYTES: u64 = 64 << 20;

@@ -42,6 +42,14 @@ impl MemoryBudget {
         (self.writes / 2 / SNAPSHOT_BUFFER_BYTES).clamp(1, SNAPSHOTS_RECEIVING_MAX as u64) as usize
     }
 
+    /// Returns the number of backup tasks to run at a time. They take up to an eighth of the budget,
+    /// but one is always possible.
+    #[cfg(feature = "backup")]
+    pub(crate) fn backup_tasks_max(&self) -> usize {
+        use crate::limits::{BACKUP_TASK_BYTES, BACKUP_TASKS_MAX};
+        (2 * self.long_reads / BACKUP_TASK_BYTES).clamp(1, BACKUP_TASKS_MAX) as usize
+    }
+
     /// Divides a budget; explicitly configured parts keep their sizes.
     pub(super) fn split(
         budget: u64,

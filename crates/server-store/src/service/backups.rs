@@ -15,7 +15,6 @@ use kiva_server_txn::ClusterAccess;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::limits::BACKUP_TASKS_MAX;
 use runtime::WorkerThread;
 
 /// Service of one store. Clones share its thread and its limit.
@@ -28,9 +27,14 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
-    pub(crate) fn new(local: LocalStore, access: ClusterAccess, shutdown: Shutdown) -> Self {
+    pub(crate) fn new(
+        local: LocalStore,
+        access: ClusterAccess,
+        tasks_max: usize,
+        shutdown: Shutdown,
+    ) -> Self {
         let worker = Arc::new(WorkerThread::new(local.store, access));
-        Self { local, worker, slots: Arc::new(Semaphore::new(BACKUP_TASKS_MAX)), shutdown }
+        Self { local, worker, slots: Arc::new(Semaphore::new(tasks_max)), shutdown }
     }
 
     pub(crate) fn into_server(self) -> BackupsServer<Self> {

@@ -381,8 +381,12 @@ impl<'a> StoreStart<'a> {
         let schedulers = self.schedulers.clone();
         let access = ClusterAccess { dialer: self.dialer.clone(), schedulers };
         #[cfg(feature = "backup")]
-        let backups =
-            crate::service::backups::BackupService::new(local, access.clone(), stop.clone());
+        let backups = crate::service::backups::BackupService::new(
+            local,
+            access.clone(),
+            self.memory.backup_tasks_max(),
+            stop.clone(),
+        );
         let txn = TxnHost::new(Some(access), as_usize(self.memory.requests), stop.clone());
         let make = move || {
             let wakeups = WakeBatch::default();
