@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::try_join_all;
+use kiva_client::Client;
+use kiva_client::rpc::ConfigChange;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
@@ -71,6 +73,7 @@ async fn run_stores(
     let stores_per_zone = args.stores_per_zone.get().into();
     let leaders = args.leaders.get().into();
     let cluster = FakeCluster::create(&args.connection, stores_per_zone, leaders).await?;
+    pause_placement(&args.connection.connect(args.connection.options()).await?, true).await?;
     let mut running = Vec::new();
     for index in 0..cluster.stores() {
         running.push(FakeStore::register(&cluster, index).await?);
@@ -87,6 +90,15 @@ async fn run_stores(
     tokio::try_join!(running, announce).map(drop)
 }
 
+/// Pauses or resumes the balancers, for which the cluster is uneven until all stores have reported.
+async fn pause_placement(client: &Client, is_paused: bool) -> Result<(), CliError> {
+    for task in ["leaders", "data"] {
+        let change = ConfigChange::Pause { task: task.to_owned(), is_paused };
+        client.scheduler().change_config(change).await?;
+    }
+    Ok(())
+}
+
 async fn probe(
     args: &FakeStoresArgs,
     mut has_started: mpsc::UnboundedReceiver<bool>,
@@ -98,6 +110,7 @@ async fn probe(
     }
     let client = args.connection.connect(args.connection.options()).await?;
     sleep(Duration::from_secs(args.warmup.into())).await;
+    pause_placement(&client, false).await?;
     client.timestamp().await?;
     out.object(&json!({ "measuring": true }))?;
     out.flush()?;

@@ -46,6 +46,7 @@ fn row(harness: Harness<'_>, count: usize) -> Result<[f64; 2]> {
     cut(&cluster, (1..count).map(key))?;
     let mut feed =
         Process::spawn(cluster.ctl_command(&["--json", "watch"]).stdout(Stdio::piped()))?;
+    feed.stdout().lines().next().context("the feed has not started")??;
     cluster.ctl(&["config", "set", "gc-life-ms", "4000"])?;
     for proxy in cluster.proxies() {
         proxy.set_link(ProxyLink { round_trip: ROUND_TRIP, bits_per_second: None });

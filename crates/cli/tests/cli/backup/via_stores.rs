@@ -23,7 +23,7 @@ async fn stores_and_command_write_the_same_files_and_restore_each_others() {
     };
     site.client.bulk_put((0..1_200).map(pair).collect()).await.expect("ready");
     site.client.raw().put("raw", "value").await.expect("ready");
-    site.ctl("region split t/1150").done();
+    site.ctl("region split t/1150 --mode txn").done();
     let (_one, by_stores) = folder();
     let (_other, by_command) = folder();
     site.json(&format!("backup create {by_stores} --via stores"));
