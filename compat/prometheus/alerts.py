@@ -50,6 +50,11 @@ EXPECTED = {
     },
     "no-scheduler-leader": {"KivaServerUnreachable", "KivaSchedulerWithoutLeader"},
 }
+# Without the other replicas, the damage lasts.
+EXPECTED["damaged-last-replica"] = EXPECTED["two-dead-stores"] | {
+    "KivaFilesDamaged",
+    "KivaReplicaDamaged",
+}
 
 
 def get(address, path):
@@ -156,7 +161,20 @@ class Cluster(Processes):
         return {series["metric"]["alertname"] for series in found}
 
 
+def damage_last_replica(cluster: Cluster) -> None:
+    subprocess.run([cluster.kiva, "ctl", *cluster.schedulers, "store", "compact"], check=True)
+    cause_fault("two-dead-stores", cluster)
+    tables = cluster.disk("store-0") / "data/data/tree/tables"
+    with max(tables.iterdir(), key=lambda path: path.stat().st_size).open("r+b") as table:
+        table.seek(16)
+        byte = table.read(1)[0]
+        table.seek(16)
+        table.write(bytes([byte ^ 1]))
+
+
 def cause_fault(scenario, cluster):
+    if scenario == "damaged-last-replica":
+        damage_last_replica(cluster)
     if scenario in ("dead-store", "two-dead-stores"):
         cluster.kill("store-2")
     if scenario == "two-dead-stores":
@@ -179,6 +197,9 @@ def run(scenario, arguments, cluster):
         # The delay takes a restart, which Prometheus should not report.
         cluster.kill("store-2")
         cluster.start_store(2, "sync-delay-us = 1000000")
+    if scenario == "damaged-last-replica":
+        cluster.kill("store-0")
+        cluster.start_store(0, "scrub-interval-ms = 5000")
     cluster.start_clients()
     cluster.start_prometheus([KIVA_RULES, *arguments.rules])
     expected = EXPECTED[scenario] & {rule["name"] for rule in cluster.rules()}
