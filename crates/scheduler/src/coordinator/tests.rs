@@ -19,6 +19,8 @@ struct World {
     counts_leaders: bool,
     /// True if the coordinator sees the data of each store.
     weighs: bool,
+    /// Change to the condition of each store, by its number.
+    change_store: fn(u64, &mut StoreCondition),
 }
 
 impl World {
@@ -49,6 +51,7 @@ impl World {
             stores: 3,
             counts_leaders: false,
             weighs: false,
+            change_store: |_, _| {},
         }
     }
 
@@ -63,6 +66,7 @@ impl World {
             if self.weighs {
                 condition.weight_bytes = self.regions.store_regions(*store).weight_bytes;
             }
+            (self.change_store)(store.get(), condition);
         }
         let next_id = &mut self.next_id;
         let mut ids = || {
@@ -204,6 +208,40 @@ fn a_patrol_covers_all_regions_page_by_page() {
     assert_eq!(world.coordinator.patrol_from, RegionId::new(PATROL_REGIONS_MAX as u64 + 1));
     world.patrol();
     assert_eq!(world.coordinator.patrol_from, None);
+}
+
+#[test]
+fn a_store_sheds_its_leaders_before_the_patrol_reaches_them() {
+    let count = 2 * PATROL_REGIONS_MAX as u64;
+    let mut world = World::with_peers(count, 3);
+    let id = RegionId::new(count).unwrap();
+    let last = RegionHeartbeat::clone(world.regions.by_id(id).unwrap());
+    let leader = Some(last.region.peers[1]);
+    world.regions.observe(RegionHeartbeat { term: RaftTerm(7), leader, ..last }).unwrap();
+    world.change_store = |store, condition| condition.stats.is_busy = store == 2;
+    assert_eq!(Vec::from_iter(world.patrol().iter().map(|it| it.region)), [id]);
+}
+
+#[test]
+fn balancing_pauses_after_a_repair_had_to_wait() {
+    let mut world = World::with_peers(40, 3);
+    world.stores = 5;
+    world.weighs = true;
+    world.change_store = |store, condition| {
+        condition.arriving_max = 1;
+        if store == 3 {
+            condition.health = StoreHealth::Down;
+        }
+    };
+    assert_eq!(world.patrol().len(), 2, "one repair for each of the empty stores");
+    // The repairs end, and the limits have room for balancing.
+    world.change_store = |_, _| {};
+    world.now = world.now + REPAIR_PRECEDENCE / 2;
+    world.patrol();
+    assert_eq!(world.coordinator.task_operators(), 2);
+    world.now = world.now + REPAIR_PRECEDENCE;
+    world.patrol();
+    assert!(world.coordinator.task_operators() > 2);
 }
 
 #[test]
