@@ -90,6 +90,8 @@ pub struct RegionView<'a> {
     pub response_size_max: usize,
     /// Rules for the locks that a transactional read meets.
     pub rules: &'a ReadRules,
+    /// Timestamp that the scheduler had handed out before the snapshot was taken; zero if unknown.
+    pub past_ts: Timestamp,
     /// State that the store has of the regions it leads, with the id of this one.
     pub leader: Option<(&'a ConcurrencyManager, RegionId)>,
 }

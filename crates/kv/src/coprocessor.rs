@@ -205,6 +205,7 @@ mod tests {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &ReadRules::default(),
+            past_ts: Timestamp::ZERO,
             leader: None,
         };
         let snapshot = VersionedView { view: &view, version: Timestamp(3) };

@@ -5,7 +5,7 @@
 //! and the [recent commits](crate::changes::recent_commits) list those. So the next scan begins at
 //! the first of them, or behind the range. Locks are still checked in all of it.
 //!
-//! Only an import writes below a timestamp that was read, and so empties the cache.
+//! Only an import writes below a past timestamp that was read, and so empties the cache.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +46,7 @@ struct Cache {
 #[derive(Clone)]
 struct EmptyRange {
     range: KeyRange,
-    /// Timestamp at which no key of the range has a value.
+    /// Timestamp above which each key of the range that has a value has a record.
     as_of: Timestamp,
     /// Estimated number of deleted keys in it.
     deleted: usize,
@@ -132,15 +132,19 @@ pub(crate) fn scan(
     let Some(found) = pairs.as_ref().ok().filter(|_| passed + skipped > 0) else {
         return Ok(pairs);
     };
-    // Otherwise versions at or below the timestamp may still appear, or be read from locks.
+    // Otherwise versions at or below the timestamp may still appear, or be read from locks. A
+    // serializable transaction ignores its own locks in a scan at its commit timestamp.
     let is_final = rules.isolation == Isolation::Snapshot
+        && rules.resolved_locks.is_empty()
         && rules.committed_locks.is_empty()
         && request.version != Timestamp::MAX;
     if !is_final {
         cache.note_unproven(range.start(), passed);
     } else if let Some(range) = before_first(&range, found) {
         let deleted = (passed + skipped).min(EMPTY_RANGE_COMMITS_MAX);
-        if cache.insert(EmptyRange { range, as_of: request.version, deleted }) {
+        // A scan may be a little ahead of the scheduler, and later commits below it.
+        let as_of = request.version.min(view.past_ts);
+        if cache.insert(EmptyRange { range, as_of, deleted }) {
             manager.recent_commits().watch(region, manager.max_ts().get());
         }
     }

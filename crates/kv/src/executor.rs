@@ -368,6 +368,7 @@ impl Executor {
         let memory_locks =
             |range| self.shared.concurrency.memory_locks_in(replica.region().id, &range);
         let locks = command.listed_lock_range().map(memory_locks).unwrap_or_default();
+        let past_ts = self.shared.concurrency.future_ts().newest();
         let mut view = if let Some(ts) = stale_read_ts {
             replica.stale_read_view(ts)?
         } else {
@@ -393,7 +394,7 @@ impl Executor {
         self.shared.check_deadline(ctx)?;
         if !command.is_long() {
             timer.enter_stage(CommandStage::Execute);
-            let view = self.shared.region_view(&view, rules);
+            let view = RegionView { past_ts, ..self.shared.region_view(&view, rules) };
             match without_disk_reads(|| read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
                     self.shared.report_locks::<C>(&reply, stats);
@@ -404,7 +405,8 @@ impl Executor {
                 _ => {}
             }
         }
-        Box::pin(self.read_blocking(ctx, view, rules, command, admitted, &mut timer)).await
+        let view = pool_read::PoolView { view, past_ts, rules: rules.clone() };
+        Box::pin(self.read_blocking(ctx, view, command, admitted, &mut timer)).await
     }
 
     /// Executes a write command. Returns when the write is durable and applied. Dropping the future
@@ -806,6 +808,7 @@ impl Shared {
             gc_watermark: self.router.gc_watermark().get(),
             response_size_max: self.response_size_max,
             rules,
+            past_ts: Timestamp::ZERO,
             leader: Some((&self.concurrency, view.region.id)),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kiva_base::Timestamp;
 use kiva_raftstore::router::ReadView;
 use kiva_txn::ReadRules;
 use kiva_txn::limits::PAIR_MEMORY;
@@ -16,11 +17,17 @@ use crate::slow_query_log::CommandTimer;
 
 /// Read with all that it takes to a thread of the pool.
 struct PoolRead<C> {
-    view: ReadView,
-    rules: ReadRules,
+    view: PoolView,
     command: C,
     token: CancellationToken,
     admitted: AdmissionPermit,
+}
+
+/// Owned parts of a [`RegionView`].
+pub(super) struct PoolView {
+    pub(super) view: ReadView,
+    pub(super) past_ts: Timestamp,
+    pub(super) rules: ReadRules,
 }
 
 impl Executor {
@@ -29,8 +36,7 @@ impl Executor {
     pub(super) async fn read_blocking<C: ReadCommand>(
         &self,
         ctx: &CommandContext,
-        view: ReadView,
-        rules: &ReadRules,
+        view: PoolView,
         command: C,
         admitted: AdmissionPermit,
         timer: &mut CommandTimer<'_>,
@@ -38,7 +44,7 @@ impl Executor {
         timer.enter_stage(CommandStage::Thread);
         let caller = Arc::new(());
         let token = CancellationToken::new(self.shared.clock.clone(), ctx.deadline, &caller);
-        let mut read = PoolRead { view, rules: rules.clone(), command, token, admitted };
+        let mut read = PoolRead { view, command, token, admitted };
         let (started, result) = loop {
             let shared = self.shared.clone();
             let reading = self.run_blocking(move || {
@@ -58,7 +64,7 @@ impl Executor {
         drop(caller);
         timer.enter_stage_at(CommandStage::Execute, started);
         if result.as_ref().is_err_and(Error::is_large_response) {
-            return Err(self.on_large_response(ctx, read.view, read.command).await);
+            return Err(self.on_large_response(ctx, read.view.view, read.command).await);
         }
         let (reply, stats) = result?;
         self.shared.report_locks::<C>(&reply, stats);
@@ -73,10 +79,14 @@ impl<C: ReadCommand> PoolRead<C> {
         if self.token.check() {
             return Err(deadline_exceeded())?;
         }
+        let PoolView { view, past_ts, rules } = &self.view;
         let snapshot =
-            CancellableSnapshot { snapshot: self.view.snapshot.clone(), token: self.token.clone() };
-        let view =
-            RegionView { snapshot: &snapshot, ..shared.region_view(&self.view, &self.rules) };
+            CancellableSnapshot { snapshot: view.snapshot.clone(), token: self.token.clone() };
+        let view = RegionView {
+            snapshot: &snapshot,
+            past_ts: *past_ts,
+            ..shared.region_view(view, rules)
+        };
         let result = read_within_limit(&self.command, &view);
         if self.token.is_cancelled() {
             return Err(deadline_exceeded())?;

@@ -205,6 +205,7 @@ fn every_write_is_covered_by_a_latch() {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &Default::default(),
+            past_ts: Timestamp::ZERO,
             leader: None,
         };
         let outcome = command.decide(&view).expect("memory");

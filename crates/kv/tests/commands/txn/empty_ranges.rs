@@ -1,5 +1,7 @@
 //! Scans skip the deleted keys at the head of a queue, and miss nothing that appears there.
 
+use kiva_base::Clock;
+use kiva_kv::future_ts::TimestampSource;
 use kiva_txn::CommitMode;
 
 use super::changes::{COVERED, watched_store};
@@ -42,6 +44,30 @@ fn queue() -> Store {
     change(&store, &items[..TAKEN], &MutationOp::Delete, COVERED + 20);
     assert_eq!(head(&store, SCANNED), "q1000=v");
     store
+}
+
+#[test]
+fn a_scan_sees_a_commit_at_the_timestamp_of_its_validation() {
+    let store = queue();
+    let commit_ts = Timestamp(SCANNED + 20);
+    write(&store, prewrite(&[("q0700", "again")], SCANNED + 10)).expect("no rival");
+    let mut ctx = store.ctx.clone();
+    ctx.rules.resolved_locks.insert(Timestamp(SCANNED + 10));
+    let validation = Scan { limit: 1, version: commit_ts, ..Scan::default() };
+    block_on(store.executor.read(&ctx, validation)).expect("it works").expect("no other lock");
+    write(&store, commit(&["q0700"], SCANNED + 10, commit_ts.0)).expect("it holds the lock");
+    assert_eq!(head(&store, SCANNED + 30), "q0700=again");
+}
+
+#[test]
+fn a_scan_in_the_future_hides_nothing_from_later_ones() {
+    let store = queue();
+    let now = block_on(store.oracle.fresh_timestamp()).expect("it counts");
+    store.executor.observe_timestamp(now, store.clock.now());
+    assert_eq!(head(&store, now.0 + 50), "q1000=v");
+    store.executor.observe_timestamp(Timestamp(now.0 + 20), store.clock.now());
+    change(&store, &[item(700)], &put("again"), now.0 + 10);
+    assert_eq!(head(&store, now.0 + 60), "q0700=again");
 }
 
 #[test]
