@@ -126,7 +126,9 @@ impl BackupJob<'_> {
         // The outer barrier lasts until the hold is set. The end of the inner one proves that no
         // version was collected during the copy.
         let complete = async {
-            let copied = self.with_versions(oldest, self.copy_with_metadata(&order)).await;
+            // Boxed, because each enclosing future would have copies of it on the stack.
+            let copy = Box::pin(self.copy_with_metadata(&order));
+            let copied = self.with_versions(oldest, copy).await;
             // A folder that takes no more files is most likely full.
             let is_full =
                 self.location.is_folder() && matches!(copied, Err(BackupError::Storage { .. }));
