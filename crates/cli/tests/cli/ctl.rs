@@ -210,7 +210,7 @@ fn administrators_change_the_scheduler_configuration() {
     let store = store["id"].to_string();
     for (args, shown) in [
         (&["config", "set", "store-down-ms", "60000"][..], "store-down-ms  60000  1800000"),
-        (&["config", "show"], "replicas             as born"),
+        (&["config", "show"], "replicas                   as born"),
         (&["scheduler", "pause", "data"], "data       paused"),
         (&["scheduler", "resume", "data"], "data       on"),
         (

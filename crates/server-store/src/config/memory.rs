@@ -42,8 +42,8 @@ impl MemoryBudget {
         (self.writes / 2 / SNAPSHOT_BUFFER_BYTES).clamp(1, SNAPSHOTS_RECEIVING_MAX as u64) as usize
     }
 
-    /// Returns the number of backup tasks to run at a time. They take up to an eighth of the budget,
-    /// but one is always possible.
+    /// Returns the number of backup tasks to run at a time. They take up to an eighth of the
+    /// budget, but one is always possible.
     #[cfg(feature = "backup")]
     pub(crate) fn backup_tasks_max(&self) -> usize {
         use crate::limits::{BACKUP_TASK_BYTES, BACKUP_TASKS_MAX};

@@ -71,7 +71,7 @@ fn row(harness: Harness<'_>, per_zone: usize) -> Result<[String; 9]> {
     cluster.start(Member(0))?;
     cluster.ctl(&["tso"])?;
     let timestamp = started.elapsed();
-    cluster.ctl(&["--timeout", "60", "region", "list", "--limit", "1"])?;
+    cluster.ctl(&["region", "list", "--limit", "1"])?;
     let wait = |name| number(&report, name).map(|us| format!("{:.2} ms", us / 1e3));
     Ok([
         (per_zone * 3).to_string(),
