@@ -180,6 +180,20 @@ fn an_ingestion_goes_to_the_last_level_if_it_falls_between_the_keys_of_a_table()
     }
 }
 
+/// Log entries have up to 7/64 of the size of a table.
+#[test]
+fn an_ingested_entry_leaves_no_rest_above_the_last_level() {
+    for kib in [64, 72, 96, 112] {
+        let (_directory, engine) = create();
+        let mut ingestion = engine.begin_ingestion();
+        for number in 0..kib * 8 {
+            ingestion.add(Cf::Default, &key(number), Some(&noise(number, 128))).unwrap();
+        }
+        ingestion.commit(&[]).unwrap();
+        assert_eq!(engine.stats().l0_runs, 0, "{kib} KiB");
+    }
+}
+
 #[test]
 fn tables_that_end_at_regions_leave_no_garbage_when_one_is_removed() {
     let (_directory, engine) = create();

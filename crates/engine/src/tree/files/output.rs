@@ -73,12 +73,15 @@ enum AnyTableWriter {
 impl RunWriter {
     pub(crate) fn new(store: &Arc<FileStore>, version: &TreeVersion, job: WriteJob) -> Self {
         let options = &store.options;
+        // An ingested log entry stays in one table. A rest would be too small for the last level,
+        // and its compaction would rewrite the tables around it.
+        let least = options.table_bytes_min() * if job == WriteJob::Ingestion { 2 } else { 1 };
         Self {
             store: store.clone(),
             job,
             format: version.format,
             table_bytes: (version.data_bytes() / LAST_LEVEL_TABLES)
-                .clamp(options.table_bytes_min(), options.table_bytes),
+                .clamp(least, options.table_bytes),
             separable_bytes: 0,
             region_ends: None,
             split_keys: Vec::new(),
