@@ -98,5 +98,5 @@ pub const METADATA_RECORDS_AT_ONCE: usize = 100;
 /// 60 bytes of memory.
 pub const RAW_CHUNK_KEYS: u64 = 128;
 
-/// Level of zstd: the last one that outruns the default rate limit on one core.
-pub(crate) const ZSTD_LEVEL: i32 = 3;
+/// Level of zstd. Level 3 saves 3 % more, and does not reach the default rate limit on one core.
+pub(crate) const ZSTD_LEVEL: i32 = 1;

@@ -210,8 +210,8 @@ pub const TABLE_BYTES_FULL_CHECK: u64 = 1024 * 1024;
 /// Most bytes of such files that are verified, the newest first: a fraction of a second.
 pub const STARTUP_CHECK_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Level of zstd. Higher ones gain little on a block, and cost a multiple.
-pub const ZSTD_LEVEL: i32 = 3;
+/// Level of zstd. Higher ones gain nothing on a block, and take up to twice as long.
+pub const ZSTD_LEVEL: i32 = 1;
 
 /// Times at which a table records how much of it has expired. Each misses less than 1/32 of that.
 pub const EXPIRY_STEPS: usize = 32;
