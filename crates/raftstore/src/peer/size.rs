@@ -7,12 +7,12 @@
 //! ```
 //!
 //! Overwrites are counted again, and deletes do not reduce the estimate. It is corrected by full
-//! scans (consistency checks, split checks) and, after long hibernation, by the statistics of the
-//! tables.
+//! scans (consistency checks, split checks) and, every twenty minutes, by the statistics of the
+//! tables. So regions whose data has expired or was collected become small enough to merge.
 
 use kiva_engine::Size;
 
-use crate::limits::{FLUSH_LOG_BYTES, SPLIT_CHECKS_SKIPPED_MAX};
+use crate::limits::{FLUSH_LOG_BYTES, FLUSHED_AFTER_TICKS, SPLIT_CHECKS_SKIPPED_MAX};
 
 /// Estimated size of a region.
 ///
@@ -26,6 +26,10 @@ pub(super) struct SizeEstimate {
     written_before_scan: Option<Size>,
     /// Statistics of the tables at the last split check, and the checks skipped since.
     checked_tables: (Size, u8),
+    /// Tick of the last refresh from the tables.
+    refreshed_at: u64,
+    /// Bytes and keys written since then, which may be in no table yet.
+    unflushed: Size,
     /// Bytes and keys written since the last measurement.
     written: Size,
 }
@@ -42,17 +46,20 @@ impl SizeEstimate {
 
     pub(super) fn on_written(&mut self, written: Size) {
         self.written = self.written.plus(written);
+        self.unflushed = self.unflushed.plus(written);
     }
 
     /// Starts with a rough estimate after the range has changed.
     pub(super) fn reset(&mut self, about: Size) {
-        *self = Self { written: about, ..Self::default() };
+        let refreshed_at = self.refreshed_at;
+        *self = Self { written: about, unflushed: about, refreshed_at, ..Self::default() };
     }
 
     /// Sets the measured size.
     pub(super) fn set_measured(&mut self, found: Size) {
-        *self =
-            Self { measured: Some(found), checked_tables: self.checked_tables, ..Self::default() };
+        self.measured = Some(found);
+        self.written_before_scan = None;
+        self.written = Size::default();
     }
 
     /// Notes that a full scan of the current data begins.
@@ -107,10 +114,20 @@ impl SizeEstimate {
         skips
     }
 
-    /// Reads the statistics of the tables once all writes have been flushed to them.
-    pub(super) fn refresh_from_tables(&mut self, tables: impl FnOnce() -> Size) {
-        if self.written != Size::default() {
-            self.set_measured(tables());
+    /// Returns true if all writes before the last refresh are in tables by now.
+    pub(super) fn is_refresh_due(&self, now: u64) -> bool {
+        now >= self.refreshed_at + FLUSHED_AFTER_TICKS
+    }
+
+    /// Takes over the statistics of the tables if the writes have ended, or the region has shrunk.
+    pub(super) fn refresh_from_tables(&mut self, now: u64, tables: Size) {
+        self.refreshed_at = now;
+        let unflushed = std::mem::take(&mut self.unflushed);
+        let most = tables.plus(unflushed);
+        let has_settled = unflushed == Size::default() && self.written != Size::default();
+        // The statistics are rough, so they overrule a scan only by a wide margin.
+        if has_settled || most.bytes < self.current().bytes / 2 {
+            self.set_measured(most);
         }
     }
 }
@@ -170,12 +187,18 @@ mod tests {
     }
 
     #[test]
-    fn after_long_hibernation_tables_reflect_deletes() {
+    fn a_refresh_trusts_the_tables_only_for_writes_before_the_last_one() {
         let mut estimate = SizeEstimate::default();
         estimate.set_measured(size(100, 10));
-        estimate.refresh_from_tables(|| unreachable!("nothing was written"));
-        estimate.on_written(size(3, 10));
-        estimate.refresh_from_tables(|| size(1, 0));
-        assert_eq!((estimate.current(), estimate.written()), (size(1, 0), size(0, 0)));
+        estimate.refresh_from_tables(1, size(60, 6));
+        assert_eq!(estimate.current(), size(100, 10), "too small a difference");
+        estimate.on_written(size(200, 20));
+        estimate.refresh_from_tables(2, size(60, 6));
+        assert_eq!(estimate.current(), size(300, 30), "the writes may be in the memtable");
+        estimate.refresh_from_tables(3, size(250, 25));
+        assert_eq!((estimate.current(), estimate.written()), (size(250, 25), size(0, 0)));
+        estimate.on_written(size(3, 1));
+        estimate.refresh_from_tables(4, size(0, 0));
+        assert_eq!(estimate.current(), size(3, 1), "the rest has expired");
     }
 }

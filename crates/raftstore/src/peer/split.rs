@@ -21,8 +21,7 @@ use super::size::SizeEstimate;
 use crate::command::LogCommand;
 use crate::flaw::StoreFlaw;
 use crate::limits::{
-    FLUSHED_AFTER_TICKS, PROPOSAL_TIMEOUT_TICKS, SPLIT_COOLDOWN_TICKS, SPLIT_ID_RETRY_TICKS,
-    SPLIT_REGIONS_MAX,
+    PROPOSAL_TIMEOUT_TICKS, SPLIT_COOLDOWN_TICKS, SPLIT_ID_RETRY_TICKS, SPLIT_REGIONS_MAX,
 };
 use crate::merge::check_can_split_or_merge;
 use crate::message::{BackgroundTask, Outbox, SplitRequest, SplitWaiter};
@@ -264,8 +263,9 @@ impl PeerFsm {
         }
         let SplitState { size, is_checking, .. } = &mut self.split;
         let bounds = options.region_bounds;
-        let has_settled = self.clock.hibernated_ticks >= FLUSHED_AFTER_TICKS;
-        if !size.is_unmeasured() && !has_settled && !bounds.is_exceeded(size.current()) {
+        let now = self.clock.ticks + self.clock.hibernated_ticks;
+        let is_refresh_due = size.is_refresh_due(now);
+        if !size.is_unmeasured() && !is_refresh_due && !bounds.is_exceeded(size.current()) {
             // The usual case: avoids a cache miss on the region record.
             return;
         }
@@ -273,8 +273,8 @@ impl PeerFsm {
         let region = &record.region;
         let tables = || size_estimate(&*self.engine, &region.range);
         let is_first = size.estimate_from_tables(tables);
-        if has_settled {
-            size.refresh_from_tables(tables);
+        if is_refresh_due {
+            size.refresh_from_tables(now, tables());
         }
         if !bounds.is_exceeded(size.current())
             || !(is_first || bounds.is_recheck_due(size.written()))

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kiva_base::KeyRange;
+use kiva_engine::{Cf, Engine, WriteBatch};
+use kiva_raftstore::limits::FLUSHED_AFTER_TICKS;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 use kiva_testkit::engine::TestEngine;
@@ -110,5 +113,22 @@ fn a_consistency_check_corrects_the_number_of_pairs() {
         cluster.tick(60);
         let known = reported(&mut cluster);
         assert_eq!(known, [if consistency_check_ticks == 50 { 1 } else { 30 }]);
+    }
+}
+
+/// Compactions drop expired and collected pairs without an entry in the log.
+#[test]
+fn a_region_whose_data_has_expired_becomes_small_whether_it_hibernates_or_not() {
+    for hibernate_ticks in [40, 1_000_000] {
+        let options = Options { hibernate_ticks, ..Options::new(7) };
+        let mut cluster = TestCluster::led_with(options, 1);
+        fill(&mut cluster);
+        cluster.tick(FLUSHED_AFTER_TICKS as u32 + 2_000);
+        assert_eq!(newest(&cluster), [40]);
+        let mut expiry = WriteBatch::new();
+        expiry.delete_range(Cf::Default, &KeyRange::ALL);
+        cluster.store(1).engine.write(&expiry).unwrap();
+        cluster.tick(FLUSHED_AFTER_TICKS as u32 + 2_000);
+        assert_eq!(newest(&cluster), [0], "hibernation after {hibernate_ticks} ticks");
     }
 }
