@@ -85,6 +85,8 @@ impl Region {
 pub struct RegionLoad {
     /// Number of keys read; a scan counts as one.
     pub keys_read: u64,
+    /// Bytes that reads have returned, averaged over half a minute.
+    pub bytes_read: u64,
     /// Number of keys written.
     pub keys_written: u64,
     /// Bytes of keys and values written.

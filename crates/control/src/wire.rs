@@ -25,6 +25,7 @@ pub fn report_to_wire(report: &RegionReport) -> RegionHeartbeatRequest {
         approximate_keys: report.approximate_size.keys,
         term: report.term.0,
         keys_read: report.load.keys_read,
+        bytes_read: report.load.bytes_read,
         keys_written: report.load.keys_written,
         bytes_written: report.load.bytes_written,
         ..Default::default()

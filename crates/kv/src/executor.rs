@@ -398,6 +398,7 @@ impl Executor {
             match without_disk_reads(|| read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
                     self.shared.report_locks::<C>(&reply, stats);
+                    replica.count_read_bytes(stats.bytes);
                     timer.set_stats(stats);
                     return Ok(reply);
                 }
@@ -406,7 +407,7 @@ impl Executor {
             }
         }
         let view = pool_read::PoolView { view, past_ts, rules: rules.clone() };
-        Box::pin(self.read_blocking(ctx, view, command, admitted, &mut timer)).await
+        Box::pin(self.read_blocking(ctx, &replica, view, command, admitted, &mut timer)).await
     }
 
     /// Executes a write command. Returns when the write is durable and applied. Dropping the future

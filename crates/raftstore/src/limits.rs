@@ -58,6 +58,9 @@ pub const WINDOW_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Split checks in a row that are skipped because the tables of the region have not grown.
 pub const SPLIT_CHECKS_SKIPPED_MAX: u8 = 15;
 
+/// Seconds over which the bytes read from a region are averaged. A backup needs a few for a region.
+pub const READ_RAMP_CHECKS: u64 = 32;
+
 /// Ticks between reports of a region with at least a hundredth of the load limit: ten seconds of 50
 /// ms, so that hot regions are found while they are hot.
 pub const HOT_REGION_REPORT_TICKS: u64 = 200;
@@ -213,8 +216,8 @@ const _: () = assert!(SNAPSHOT_CHUNK_SIZE_MAX < 4 * 1024 * 1024);
 /// small flush of scattered keys causes much compaction.
 pub const FLUSH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Ticks after which all earlier writes of a hibernating region are in tables: 20 minutes of 50 ms,
-/// two flush intervals.
+/// Ticks after which all earlier writes of a region are in tables: 20 minutes of 50 ms, two flush
+/// intervals.
 pub const FLUSHED_AFTER_TICKS: u64 = 24_000;
 
 /// Interval of checks if a flush is due.

@@ -10,7 +10,7 @@
 //! So the split key has to halve the load not only in total, but in most of the seconds.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kiva_base::IgnorePoison;
@@ -26,11 +26,12 @@ pub enum Access {
     Write,
 }
 
-/// Access counters of a region. Both wrap around.
+/// Access counters of a region. They wrap around.
 #[derive(Debug, Default)]
 pub(crate) struct AccessCounter {
     reads: AtomicU32,
     writes: AtomicU32,
+    read_bytes: AtomicU64,
     /// True while keys are sampled.
     is_sampled: AtomicBool,
     sample: Mutex<Vec<Bytes>>,
@@ -50,6 +51,15 @@ impl AccessCounter {
                 sample.push(Bytes::copy_from_slice(stored));
             }
         }
+    }
+
+    pub(crate) fn record_read_bytes(&self, bytes: usize) {
+        self.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes read since the last call.
+    pub(crate) fn take_read_bytes(&self) -> u64 {
+        self.read_bytes.swap(0, Ordering::Relaxed)
     }
 
     /// Returns the number of reads and writes.

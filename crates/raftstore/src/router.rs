@@ -405,6 +405,11 @@ impl Replica {
         self.delegate.accesses().record(access, stored);
     }
 
+    /// Counts the size of the result of a read.
+    pub fn count_read_bytes(&self, bytes: usize) {
+        self.delegate.accesses().record_read_bytes(bytes);
+    }
+
     /// Returns a view of the applied state. Linearizable: it includes every write acknowledged
     /// before the call.
     pub async fn read_view(&self) -> Result<ReadView, RegionError> {

@@ -259,9 +259,9 @@ pub const URGENT_REGIONS_PER_STORE: usize = 256;
 /// Time for which balancing pauses after a repair had to wait for other operators: some patrols.
 pub const REPAIR_PRECEDENCE: Duration = Duration::from_secs(2);
 
-/// Written bytes that count as much as a key for load balancing. From about this size on, the disk
-/// limits a store before its processors do.
-pub const WRITTEN_BYTES_PER_KEY: u64 = 4_096;
+/// Bytes that count as much as a key for load balancing. From about this size on, the disk or the
+/// network limits a store before its processors do.
+pub const LOAD_BYTES_PER_KEY: u64 = 4_096;
 
 /// Timeout of a leader transfer, which takes an election at most.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);

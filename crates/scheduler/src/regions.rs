@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use kiva_base::{Epoch, KeyRange, Peer, PeerId, RaftTerm, Region, RegionId, RegionLoad, StoreId};
 
-use crate::limits::{BUSY_KEYS_PER_S, REGION_WEIGHT_MIN, WRITTEN_BYTES_PER_KEY};
+use crate::limits::{BUSY_KEYS_PER_S, LOAD_BYTES_PER_KEY, REGION_WEIGHT_MIN};
 
 use store_regions::RegionsByStore;
 pub use store_regions::{PeerKind, StoreRegionStats};
@@ -91,14 +91,19 @@ impl RegionHeartbeat {
         self.size_bytes.max(REGION_WEIGHT_MIN)
     }
 
-    /// Returns the load of its writes in keys per second. Large values count as several keys.
+    /// Returns the load of its reads in keys per second. Large results count as several keys.
+    pub fn read_load(&self) -> u64 {
+        self.load.keys_read.max(self.load.bytes_read / LOAD_BYTES_PER_KEY)
+    }
+
+    /// Returns the load of its writes in that unit.
     pub fn write_load(&self) -> u64 {
-        self.load.keys_written.max(self.load.bytes_written / WRITTEN_BYTES_PER_KEY)
+        self.load.keys_written.max(self.load.bytes_written / LOAD_BYTES_PER_KEY)
     }
 
     /// Returns the load of its reads and writes in that unit.
     pub fn total_load(&self) -> u64 {
-        self.load.keys_read.saturating_add(self.write_load())
+        self.read_load().saturating_add(self.write_load())
     }
 
     /// Iterates over the peers except the leader.

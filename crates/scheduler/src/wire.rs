@@ -141,6 +141,7 @@ pub fn heartbeat_from_wire(
         keys: request.approximate_keys,
         load: RegionLoad {
             keys_read: request.keys_read,
+            bytes_read: request.bytes_read,
             keys_written: request.keys_written,
             bytes_written: request.bytes_written,
         },

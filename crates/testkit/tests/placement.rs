@@ -133,6 +133,13 @@ fn few_large_writes_are_spread_like_many_small_ones() {
 }
 
 #[test]
+fn few_large_reads_are_spread_like_many_small_ones() {
+    let transfers =
+        |mib| run_to_rest(Case { event: CaseEvent::LargeReads(mib), ..zones() }).transfers;
+    assert!(transfers(40) > transfers(0));
+}
+
+#[test]
 fn any_cluster_comes_to_rest_with_few_needless_moves() {
     use CaseEvent::{Nothing, StoreFailure, StoreRemoval, StoresJoin};
     let seeds = std::env::var("KIVA_SIM_SEEDS").map_or(6, |it| it.parse().unwrap());

@@ -25,7 +25,7 @@ impl RegionDetail {
             peer: Some(encode_peer(peer)),
             down_seconds: silence.as_secs(),
         };
-        let RegionLoad { keys_read, keys_written, bytes_written } = self.load;
+        let RegionLoad { keys_read, bytes_read, keys_written, bytes_written } = self.load;
         kivapb::DescribeRegionResponse {
             header: None,
             region: Some(pdpb::Region {
@@ -37,7 +37,7 @@ impl RegionDetail {
             approximate_keys: self.keys,
             term: self.term.0,
             operator: self.operator.map(OperatorInfo::encode),
-            load: Some(kivapb::RegionLoad { keys_read, keys_written, bytes_written }),
+            load: Some(kivapb::RegionLoad { keys_read, bytes_read, keys_written, bytes_written }),
         }
     }
 
@@ -62,6 +62,7 @@ impl RegionDetail {
             keys: r.approximate_keys,
             load: RegionLoad {
                 keys_read: load.keys_read,
+                bytes_read: load.bytes_read,
                 keys_written: load.keys_written,
                 bytes_written: load.bytes_written,
             },

@@ -46,6 +46,7 @@ fn regions_and_operators_decode_to_themselves() {
             keys: s.number(),
             load: RegionLoad {
                 keys_read: s.number(),
+                bytes_read: s.number(),
                 keys_written: s.number(),
                 bytes_written: s.number(),
             },

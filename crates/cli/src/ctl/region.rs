@@ -472,6 +472,7 @@ impl Serialize for DetailLine<'_> {
         map.serialize_entry("approximate_keys", &found.keys)?;
         let load = json!({
             "keys_read": found.load.keys_read,
+            "bytes_read": found.load.bytes_read,
             "keys_written": found.load.keys_written,
             "bytes_written": found.load.bytes_written,
         });

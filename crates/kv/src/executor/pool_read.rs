@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kiva_base::Timestamp;
-use kiva_raftstore::router::ReadView;
+use kiva_raftstore::router::{ReadView, Replica};
 use kiva_txn::ReadRules;
 use kiva_txn::limits::PAIR_MEMORY;
 
@@ -36,6 +36,7 @@ impl Executor {
     pub(super) async fn read_blocking<C: ReadCommand>(
         &self,
         ctx: &CommandContext,
+        replica: &Replica,
         view: PoolView,
         command: C,
         admitted: AdmissionPermit,
@@ -68,6 +69,7 @@ impl Executor {
         }
         let (reply, stats) = result?;
         self.shared.report_locks::<C>(&reply, stats);
+        replica.count_read_bytes(stats.bytes);
         timer.set_stats(stats);
         Ok(reply)
     }

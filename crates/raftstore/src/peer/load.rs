@@ -5,8 +5,10 @@ use bytes::Bytes;
 use kiva_base::RegionLoad;
 
 use super::PeerFsm;
-use crate::limits::{HOT_REGION_REPORT_TICKS, LOAD_CHECK_TICKS, LOAD_SPLIT_CHECKS};
-use crate::load::find_load_split_key;
+use crate::limits::{
+    HOT_REGION_REPORT_TICKS, LOAD_CHECK_TICKS, LOAD_SPLIT_CHECKS, READ_RAMP_CHECKS,
+};
+use crate::load::{AccessCounter, find_load_split_key};
 use crate::options::Options;
 
 /// Load statistics of a region.
@@ -36,17 +38,25 @@ impl LoadTracker {
     }
 
     /// Updates the statistics, about once a second.
-    fn update(&mut self, counts: (u32, u32), options: &Options) {
+    fn update(&mut self, requests: &AccessCounter, options: &Options) {
+        let counts = requests.counts();
         let millis = (options.tick * LOAD_CHECK_TICKS).as_millis().max(1);
         let per_second =
             |count: u64| u64::try_from(u128::from(count) * 1000 / millis).unwrap_or(u64::MAX);
         self.load = RegionLoad {
             keys_read: per_second(counts.0.wrapping_sub(self.last_counts.0).into()),
+            bytes_read: ramp_up(self.load.bytes_read, per_second(requests.take_read_bytes())),
             keys_written: per_second(counts.1.wrapping_sub(self.last_counts.1).into()),
             bytes_written: per_second(std::mem::take(&mut self.written_bytes)),
         };
         self.last_counts = counts;
     }
+}
+
+/// Returns the next moving average of a rate, which a second without load ends. A scan that passes
+/// through, as that of a backup, weighs little: moving the region after it would not help.
+fn ramp_up(average: u64, rate: u64) -> u64 {
+    if rate == 0 { 0 } else { average - average / READ_RAMP_CHECKS + rate / READ_RAMP_CHECKS }
 }
 
 impl PeerFsm {
@@ -56,7 +66,7 @@ impl PeerFsm {
             return;
         }
         let requests = self.read_delegate.accesses();
-        self.load_tracker.update(requests.counts(), options);
+        self.load_tracker.update(requests, options);
         let keys = self.load_tracker.load.keys();
         let is_busy = self.node.is_leader() && keys > options.region_load_max;
         let sample = requests.take_sample(is_busy);

@@ -386,6 +386,23 @@ fn a_busy_region_is_split_at_its_load_median() {
     assert_eq!(busiest, Some(2_000));
 }
 
+#[test]
+fn lasting_reads_count_by_their_bytes_and_a_passing_scan_hardly_does() {
+    let mut cluster = TestCluster::led_with(Options { report_ticks: 20, ..Options::new(7) }, 1);
+    let mut read_for = |seconds, bytes| {
+        for _ in 0..seconds {
+            let replica = cluster.replica(1, "").expect("it leads");
+            cluster.run(replica.read_view()).expect("it leads");
+            replica.count_read_bytes(bytes);
+            cluster.tick(20);
+        }
+        cluster.stores[&1].reports.last().expect("it reports").load.bytes_read
+    };
+    assert!((1..100_000).contains(&read_for(3, 1_000_000)));
+    assert!((950_000..=1_000_000).contains(&read_for(120, 1_000_000)));
+    assert_eq!(read_for(3, 0), 0);
+}
+
 #[cfg(feature = "seeded-bugs")]
 #[test]
 fn late_reports_and_overwritten_halves_are_detected() {

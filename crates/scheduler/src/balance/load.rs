@@ -27,7 +27,7 @@ use crate::regions::{RegionHeartbeat, RegionMap};
 /// Kind of load that a region causes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoadKind {
-    /// Keys read, on its leader.
+    /// Keys read, or their size if that weighs more, on its leader.
     Read,
     /// Keys written, or their size if that weighs more, on all its stores.
     Written,
@@ -36,7 +36,7 @@ pub enum LoadKind {
 impl LoadKind {
     fn of(self, report: &RegionHeartbeat) -> u64 {
         match self {
-            Self::Read => report.load.keys_read,
+            Self::Read => report.read_load(),
             Self::Written => report.write_load(),
         }
     }

@@ -78,6 +78,7 @@ impl RegionCensus {
             load.keys_written = load.keys_written.saturating_add(report.load.keys_written);
             if report.leader.is_some_and(|leader| leader.id == peer.id) {
                 load.keys_read = load.keys_read.saturating_add(report.load.keys_read);
+                load.bytes_read = load.bytes_read.saturating_add(report.load.bytes_read);
             }
         }
     }

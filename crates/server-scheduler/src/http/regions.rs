@@ -118,7 +118,7 @@ async fn most_read(
     State(service): State<SchedulerService>,
     Query(ListLimit { limit }): Query<ListLimit>,
 ) -> Response {
-    most(&service, limit, |report| report.load.keys_read)
+    most(&service, limit, RegionHeartbeat::read_load)
 }
 
 async fn most_written(
@@ -277,7 +277,7 @@ fn sum_up(service: &SchedulerService, uri: &Uri) -> HttpResult {
 async fn hot_read(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
     let wanted = wanted_stores(&service, &uri)?;
     let leader = |report: &RegionHeartbeat| report.leader.map(|leader| leader.store);
-    let read = |report: &RegionHeartbeat| (0, report.load.keys_read);
+    let read = |report: &RegionHeartbeat| (report.load.bytes_read, report.load.keys_read);
     let hot = hot(&by_load(&service), &wanted, |report| Vec::from_iter(leader(report)), read);
     Ok(Json(json!({ "as_peer": hot, "as_leader": hot })))
 }
@@ -343,21 +343,23 @@ fn hot(
 }
 
 async fn stores(State(service): State<SchedulerService>) -> Json<Value> {
-    let mut rates: [BTreeMap<String, u64>; 3] = Default::default();
+    let mut rates: [BTreeMap<String, u64>; 4] = Default::default();
     for report in by_load(&service) {
         let load = report.load;
         for peer in &report.region.peers {
-            let read = if leads(&report, *peer) { load.keys_read } else { 0 };
-            for (rate, one) in rates.iter_mut().zip([load.bytes_written, load.keys_written, read]) {
+            let read = if leads(&report, *peer) { load } else { Default::default() };
+            let own = [load.bytes_written, load.keys_written, read.bytes_read, read.keys_read];
+            for (rate, one) in rates.iter_mut().zip(own) {
                 let sum = rate.entry(peer.store.to_string()).or_default();
                 *sum = sum.saturating_add(one);
             }
         }
     }
-    let [bytes_written, keys_written, keys_read] = rates;
+    let [bytes_written, keys_written, bytes_read, keys_read] = rates;
     Json(json!({
         "bytes-write-rate": bytes_written,
         "keys-write-rate": keys_written,
+        "bytes-read-rate": bytes_read,
         "keys-read-rate": keys_read,
     }))
 }
@@ -397,6 +399,7 @@ fn region(report: &RegionHeartbeat) -> Value {
         "pending_peers": report.pending.iter().copied().map(peer).collect::<Vec<_>>(),
         "written_bytes": report.load.bytes_written,
         "written_keys": report.load.keys_written,
+        "read_bytes": report.load.bytes_read,
         "read_keys": report.load.keys_read,
         "approximate_size": mib(report),
         "approximate_keys": report.keys,

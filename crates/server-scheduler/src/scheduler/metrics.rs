@@ -169,6 +169,7 @@ fn write_stores(stores: &[StoreDescription], census: &RegionCensus, out: &mut Me
             ("store_used", view.stats.used),
             ("store_write_rate_bytes", load.bytes_written),
             ("store_write_rate_keys", load.keys_written),
+            ("store_read_rate_bytes", load.bytes_read),
             ("store_read_rate_keys", load.keys_read),
         ] {
             status.sample(&[("address", address), ("store", &id), ("type", name)], value);

@@ -690,6 +690,7 @@ async fn tools_find_their_paths_and_fields() {
     let (store, whole) = world.bootstrap().await;
     let mut report = world.report(whole.clone());
     report.keys_read = 700;
+    report.bytes_read = 9_000;
     report.keys_written = 20;
     report.bytes_written = 4_000;
     let (reports, _answers) = world.heartbeats().await;
@@ -732,6 +733,7 @@ async fn tools_find_their_paths_and_fields() {
         ("regions/store/1", "/regions/0/written_keys", 20.into()),
         ("regions/readflow?limit=1", "/regions/0/read_keys", 700.into()),
         ("hotspot/regions/read", "/as_leader/1/total_flow_keys", 700.into()),
+        ("hotspot/regions/read", "/as_leader/1/total_flow_bytes", 9_000.into()),
         ("hotspot/regions/write", "/as_peer/1/statistics/0/flow_bytes", 4_000.into()),
         ("hotspot/regions/write?store_id=1", "/as_leader/1/regions_count", 1.into()),
         ("hotspot/stores", "/keys-write-rate/1", 20.into()),

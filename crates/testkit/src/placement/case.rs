@@ -54,6 +54,8 @@ pub enum CaseEvent {
     SlowDiskAfterHotspot(u64),
     /// Every region led by the first store gets a few writes with this many MiB per second.
     LargeWrites(u64),
+    /// The same with reads.
+    LargeReads(u64),
     /// All regions grow by this many percent, one every ten seconds.
     Growth(u64),
     /// Another program fills this many percent of the first store's disk, one every ten seconds.

@@ -370,7 +370,16 @@ impl PlacementModel {
             }
             CaseEvent::LargeWrites(mib) => {
                 let bytes_written = mib * MIB;
-                self.heat_first_store(RegionLoad { keys_written: 8, bytes_written, keys_read: 0 });
+                let load = RegionLoad { keys_written: 8, bytes_written, ..RegionLoad::default() };
+                self.heat_first_store(load);
+            }
+            CaseEvent::LargeReads(mib) => {
+                let bytes_read = mib * MIB;
+                self.heat_first_store(RegionLoad {
+                    keys_read: 8,
+                    bytes_read,
+                    ..RegionLoad::default()
+                });
             }
             CaseEvent::Growth(percent) => {
                 for _ in 0..percent {
