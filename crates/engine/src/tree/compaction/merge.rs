@@ -35,8 +35,10 @@ fn subcompactions(shared: &Shared, job: &Compaction) -> Vec<KeySpan> {
     // The run with the most tables has the finest bounds, and so gives the most even parts.
     let runs = job.inputs.iter().map(|(_, run)| run);
     let run = runs.max_by_key(|run| run.count).expect("a compaction has a table");
-    let cuts = run.tables().step_by(run.count.div_ceil(threads.min(parts_max).max(1))).skip(1);
-    job.span.clone().cut_at(cuts.map(|table| table.span.start.clone()))
+    let parts = threads.min(parts_max).max(1);
+    let part_of = |position: usize| position * parts / run.count;
+    let cuts = run.tables().enumerate().skip(1).filter(|(at, _)| part_of(*at) != part_of(at - 1));
+    job.span.clone().cut_at(cuts.map(|(_, table)| table.span.start.clone()))
 }
 
 /// Opens the inputs within a span. Returns the number of sources before them, too, whose entries
