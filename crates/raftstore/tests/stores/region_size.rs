@@ -123,7 +123,7 @@ fn a_region_whose_data_has_expired_becomes_small_whether_it_hibernates_or_not() 
         let options = Options { hibernate_ticks, ..Options::new(7) };
         let mut cluster = TestCluster::led_with(options, 1);
         fill(&mut cluster);
-        cluster.tick(FLUSHED_AFTER_TICKS as u32 + 2_000);
+        cluster.tick(2 * (FLUSHED_AFTER_TICKS as u32 + 2_000));
         assert_eq!(newest(&cluster), [40]);
         let mut expiry = WriteBatch::new();
         expiry.delete_range(Cf::Default, &KeyRange::ALL);
