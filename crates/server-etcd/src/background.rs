@@ -53,6 +53,7 @@ impl EtcdGroup {
     }
 
     /// Drops all deleted data, in slices that need little free space.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's API asks for it"))]
     pub(crate) async fn defragment(&self) -> Result<(), EngineError> {
         // Its first step flushes, and makes room on a full disk.
         self.reclaim_space().await?;
