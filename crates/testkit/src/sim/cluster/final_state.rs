@@ -21,7 +21,7 @@ impl SimCluster {
         let is_idle = |machine: &super::Machine| machine.running().is_some_and(|it| it.is_idle());
         if !self.machines.iter().all(is_idle)
             || self.placement.has_goals()
-            || self.scheduler.is_busy()
+            || self.scheduler.is_busy(sim.time.now())
             || !self.covers_all()
             || !self.placement.records().all(is_settled)
         {

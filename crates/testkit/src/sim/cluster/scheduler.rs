@@ -4,6 +4,7 @@
 //! several. Stores reach it at the addresses of three members, one of which may be cut off. An
 //! election restarts its agent: the new leader loads the records again, and knows nothing else.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use futures_channel::mpsc::UnboundedSender;
 use futures_util::FutureExt;
-use kiva_base::{Clock, Epoch, KeyRange, Region, Timestamp};
+use kiva_base::{Clock, Epoch, KeyRange, Moment, Region, Timestamp};
 use kiva_control::answers::{HeartbeatStream, LeaderAnswers};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::member::MemberConfig;
@@ -19,6 +20,7 @@ use kiva_control::wire::{report_to_wire, step_from_wire};
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 use kiva_scheduler::config::Task;
 use kiva_scheduler::flaw::SchedulerFlaws;
+use kiva_scheduler::limits::REPAIR_PRECEDENCE;
 use kiva_scheduler::operator::OperatorStatus;
 use kiva_scheduler::{
     ApiVersion, Error, Instruction, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
@@ -43,6 +45,10 @@ pub(super) const MEMBERS: u64 = 3;
 /// Longest time until the scheduler notices that a store has closed its stream.
 const STREAM_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time without operators after which placement is at rest. A balancer that moves peers back and
+/// forth has gaps too, the longest after a repair.
+const AT_REST_AFTER: Duration = REPAIR_PRECEDENCE.saturating_add(Duration::from_secs(1));
+
 /// Scheduler with the connections of the stores.
 pub(super) struct SimScheduler {
     /// Scheduler of the current term. Calls that save go through [`Self::accepted`].
@@ -56,6 +62,8 @@ pub(super) struct SimScheduler {
     pub(super) host: LoneMemberHost,
     pub(super) member: LoneMember,
     pub(super) agent: LoneTerm,
+    /// Number of operators at the last look, and the moment of rest if no other follows.
+    operators_seen: Cell<(usize, Moment)>,
     newest_ts: Arc<AtomicU64>,
 }
 
@@ -142,6 +150,7 @@ impl SimScheduler {
             host,
             member,
             agent,
+            operators_seen: Cell::default(),
             newest_ts: Arc::default(),
         };
         scheduler.accepted(scheduler.leader.update_config(|it| {
@@ -233,9 +242,14 @@ impl SimScheduler {
         self.streams.get_mut(&host).filter(|stream| Some(stream.member) != cut_off)
     }
 
-    /// Returns true while an operator is running.
-    pub(super) fn is_busy(&self) -> bool {
-        self.leader.operators().iter().any(|view| view.status == OperatorStatus::Running)
+    /// Returns true until no operator has run for a while.
+    pub(super) fn is_busy(&self, now: Moment) -> bool {
+        let operators = self.leader.operators();
+        let is_running = operators.iter().any(|view| view.status == OperatorStatus::Running);
+        if is_running || operators.len() != self.operators_seen.get().0 {
+            self.operators_seen.set((operators.len(), now + AT_REST_AFTER));
+        }
+        now < self.operators_seen.get().1
     }
 
     pub(super) fn regions(&self) -> Vec<Arc<RegionHeartbeat>> {
