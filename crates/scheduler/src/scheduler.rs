@@ -309,7 +309,7 @@ impl Scheduler {
         loop {
             let mut drawn = self.allocate_timestamps(count)?;
             if drawn.is_none() {
-                self.wait_for_time().await;
+                self.wait_for_time().await?;
                 let mut writer = self.writer().await?;
                 // Another request may have extended the window in the meantime.
                 drawn = self.allocate_timestamps(count)?;
@@ -325,7 +325,7 @@ impl Scheduler {
 
     /// Makes all later timestamps larger than `ts`, also those of later leaders. Saves.
     pub async fn advance_timestamp(&self, ts: Timestamp) -> Result<(), Error> {
-        self.wait_for_time().await;
+        self.wait_for_time().await?;
         let mut writer = self.writer().await?;
         let barriers = self.gc_barriers();
         if !self.with_oracle(|oracle, now, time_ms| oracle.advance_past(ts, now, time_ms)) {

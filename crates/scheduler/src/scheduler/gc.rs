@@ -133,7 +133,7 @@ impl Scheduler {
         &self,
         target: Timestamp,
     ) -> Result<SafePointAdvance, Error> {
-        self.wait_for_time().await;
+        self.wait_for_time().await?;
         self.check_safe_point(target)?;
         let mut writer = self.writer().await?;
         // Also if the request is rejected: the client has its own idea of how long versions are
@@ -235,7 +235,7 @@ impl Scheduler {
         if is_collector && ttl != i64::MAX {
             return Err(RequestError::GcWorkerIsPermanent.into());
         }
-        self.wait_for_time().await;
+        self.wait_for_time().await?;
         if is_collector {
             self.check_safe_point(safe_point)?;
         }
@@ -280,7 +280,7 @@ impl Scheduler {
         if ttl <= 0 {
             return Err(RequestError::BarrierTtl(ttl).into());
         }
-        self.wait_for_time().await;
+        self.wait_for_time().await?;
         let mut writer = self.writer().await?;
         let safe_point = self.shared.state().safe_points().txn_safe_point();
         if at < safe_point {

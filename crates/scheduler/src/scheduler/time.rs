@@ -14,6 +14,7 @@ use crate::limits::{
     VERSION_REPORT_INTERVAL,
 };
 use crate::node_report::{NodeCondition, NodeReport};
+use crate::storage::LeadershipLost;
 use crate::store::StoreState;
 use crate::tso::TimestampOracle;
 use crate::upgrade::ClusterNode;
@@ -136,8 +137,12 @@ impl Scheduler {
 
     /// Waits until the time is settled, for [`CLOCK_VOTE_WAIT_MAX`] at most. That counts from the
     /// first call with a running store, because the stores may start much later.
-    pub(super) async fn wait_for_time(&self) {
+    pub(super) async fn wait_for_time(&self) -> Result<(), LeadershipLost> {
         while !self.is_time_settled() {
+            // Nodes report to the new leader only, so this one would wait for a store for ever.
+            if !self.is_open() {
+                return Err(LeadershipLost);
+            }
             let now = self.shared.clock.now();
             if self.awaits_first_store() {
                 self.shared.timekeeper().waiting_since = None;
@@ -145,10 +150,12 @@ impl Scheduler {
             let since = *self.shared.timekeeper().waiting_since.get_or_insert(now);
             if now.since(since) >= CLOCK_VOTE_WAIT_MAX {
                 warn!("no majority of the nodes confirms the time: going on without one");
-                return self.update_time(ClusterTime::settle);
+                self.update_time(ClusterTime::settle);
+                break;
             }
             self.shared.clock.sleep(LEADERSHIP_POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Returns true while only a store could confirm a jump of the timestamps, and none runs.

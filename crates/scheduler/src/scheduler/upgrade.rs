@@ -126,7 +126,7 @@ impl Scheduler {
 
     /// Raises the cluster version to that of this binary. Saves. Refused unless all nodes run it.
     pub async fn finish_upgrade(&self) -> Result<(), Error> {
-        self.wait_for_time().await;
+        self.wait_for_time().await?;
         self.raise_version(&mut *self.writer().await?).await
     }
 

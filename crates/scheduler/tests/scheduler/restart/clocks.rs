@@ -243,3 +243,16 @@ fn a_clock_that_is_behind_is_named_from_its_second_report_on() {
         assert_eq!(test.skewed(), [(member(2), -HOUR_MS)]);
     }
 }
+
+#[test]
+fn a_deposed_leader_refuses_the_requests_that_waited_for_a_first_store() {
+    let mut test = cluster(1, 1);
+    test.clock.advance(60 * SECOND);
+    test.elect(3 * HOUR_MS);
+    let mut waiting = pin!(test.scheduler.timestamps(1));
+    test.clock.advance(2 * CLOCK_VOTE_WAIT_MAX);
+    assert!(waiting.as_mut().now_or_never().is_none());
+    test.scheduler.close();
+    test.clock.advance(SECOND);
+    assert!(matches!(waiting.now_or_never(), Some(Err(Error::LeadershipLost(_)))));
+}
