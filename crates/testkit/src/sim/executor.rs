@@ -145,6 +145,12 @@ impl SimExecutor {
         self.tasks.values().filter(|task| predicate(task.owner)).count()
     }
 
+    /// Lists the unfinished tasks with their hosts.
+    pub fn describe(&self) -> String {
+        Vec::from_iter(self.tasks.values().map(|task| format!("{} {}", task.owner, task.name)))
+            .join(", ")
+    }
+
     fn choose(&mut self) -> Option<TaskId> {
         let candidates = self.candidates();
         self.rng.choose(&candidates).copied()

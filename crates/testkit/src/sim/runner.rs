@@ -327,6 +327,7 @@ impl RunState<'_> {
     }
 
     fn liveness_failure(&self, reason: &str) -> RunFailure {
-        RunFailure(format!("{reason}\n{}", self.cluster.describe()))
+        let tasks = self.sim.executor.describe();
+        RunFailure(format!("{reason}\n{}unfinished tasks: {tasks}\n", self.cluster.describe()))
     }
 }

@@ -41,6 +41,9 @@ const REPORTED_REGION: RegionId = RegionId::new(1_000).expect("not zero");
 /// Delay of the work on a member's pool, and so the time in which a new leader has no regions.
 const POOL_DELAY: Duration = Duration::from_millis(100);
 
+/// Only store in the scheduler's records.
+const RECORDED_STORE: StoreId = StoreId::new(900).expect("not zero");
+
 /// Scheduler of a member while it leads.
 #[derive(Clone, Default)]
 pub(super) struct MemberScheduler(Arc<Mutex<Option<KnownLeader>>>);
@@ -139,8 +142,7 @@ pub(super) fn start_member(
 pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
     let meta =
         ClusterMeta { cluster: CLUSTER, settings: ClusterSettings::default(), created_ms: 0 };
-    let store = StoreId::new(900).expect("not zero");
-    let store = Store::new(store, "store:1".into());
+    let store = Store::new(RECORDED_STORE, "store:1".into());
     let first = StateCommand::Bootstrap { store, region: Box::new(region(1)) };
     let member = |id: &StoreId| {
         let host = Host::Store(*id);
@@ -156,9 +158,8 @@ pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
 
 /// Returns a report of the region in this version.
 fn region(version: u64) -> RegionHeartbeat {
-    let store = StoreId::new(900).expect("not zero");
     let id = PeerId::new(1_001).expect("not zero");
-    let peer = Peer { id, store, role: PeerRole::Voter };
+    let peer = Peer { id, store: RECORDED_STORE, role: PeerRole::Voter };
     let epoch = Epoch { conf_ver: 1, version };
     let region = Region { id: REPORTED_REGION, range: KeyRange::ALL, epoch, peers: vec![peer] };
     RegionHeartbeat { leader: Some(peer), ..RegionHeartbeat::new(region) }
@@ -211,6 +212,10 @@ impl MemberScheduler {
         let Some(LeaderAnswers { scheduler, .. }) = early.or_else(|| self.if_leader()) else {
             return StoreReply::Refused;
         };
+        // The store exists only as records. A leader that doubts its clock waits until one runs.
+        if !scheduler.is_time_settled() {
+            let _ = scheduler.on_store_heartbeat(RECORDED_STORE.get(), Default::default());
+        }
         let reply = match request {
             SchedulerCall::Timestamps(count) => match scheduler.try_timestamps(count) {
                 Ok(Some(last)) => Ok(SchedulerReply::Last(last.0)),
