@@ -1,13 +1,12 @@
 //! Tests of the client against real stores in memory: single-threaded, without a runtime, with
-//! simulated time that advances when all tasks are idle. Only `sockets` and `former_ports` use a
-//! real network.
+//! simulated time that advances when all tasks are idle. Tests over real sockets are in the crate
+//! `server`, so that an edit of the client compiles no server here.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod async_commit;
 mod atomic;
 mod crash;
-mod former_ports;
 mod gc_barrier;
 mod large;
 mod locking;
@@ -21,7 +20,6 @@ mod rivals;
 mod routing;
 mod serializable;
 mod settle;
-mod sockets;
 mod stream;
 mod tracing_spans;
 mod transaction;

@@ -1,10 +1,12 @@
 //! Requests to servers in this process, over real connections.
 
 mod bootstrap;
+mod client_sockets;
 mod clients;
 mod cluster;
 mod context;
 mod fields;
+mod former_ports;
 mod http;
 mod large;
 mod large_response;
