@@ -311,6 +311,11 @@ pub trait WriteCommand: Command {
         decided
     }
 
+    /// Returns true if the client of such a command can go on with a two-phase commit.
+    fn accepts_fallback(&self) -> bool {
+        true
+    }
+
     /// Makes such a command lock its keys for a two-phase commit instead.
     fn fall_back_to_two_phases(&mut self) {}
 

@@ -489,14 +489,18 @@ impl Executor {
             let keys = if known.is_some() { Vec::new() } else { keys };
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
             let min_commit_ts = registration.min_commit_ts();
-            let validation = match known {
-                Some(validation) => validation,
-                None => {
-                    self.shared.limit_commit_ts(&mut command, min_commit_ts).await;
-                    validate(command.reads())
+            if known.is_none()
+                && let Some(ts) = self.shared.unconfirmed_ts(&mut command, min_commit_ts).await
+            {
+                if !command.accepts_fallback() {
+                    drop((registration, view, latches));
+                    timer.enter_stage(CommandStage::View);
+                    Box::pin(self.shared.wait_for_scheduler(ts)).await?;
+                    continue;
                 }
-            };
-            let newer_write = match validation {
+                command.fall_back_to_two_phases();
+            }
+            let newer_write = match known.unwrap_or_else(|| validate(command.reads())) {
                 Validation::Unchanged => None,
                 Validation::Wait(applied) => {
                     drop((registration, view, latches));

@@ -20,7 +20,8 @@
 //! | further ahead | refused |
 //!
 //! While the scheduler does not answer, the store's clocks decide which timestamps are plausible.
-//! No commit timestamp is calculated beyond the horizon: such a transaction takes two phases.
+//! No commit timestamp is calculated beyond the horizon: such a transaction takes two phases, or
+//! is refused if its client cannot.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -270,6 +270,10 @@ impl WriteCommand for Prewrite {
         self.mode.calculates_commit_ts().then_some(self.start_ts)
     }
 
+    fn accepts_fallback(&self) -> bool {
+        Prewrite::accepts_fallback(self)
+    }
+
     fn fall_back_to_two_phases(&mut self) {
         // No timestamp fits now, so the keys are locked, unless this repeats a commit.
         self.max_commit_ts = self.start_ts;

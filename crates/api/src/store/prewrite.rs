@@ -39,6 +39,15 @@ pub struct Prewrite {
     pub max_commit_ts: Timestamp,
 }
 
+impl Prewrite {
+    /// Returns true if the client goes on with two phases when the store calculates no commit
+    /// timestamp. Those that do send a bound for it. The official Rust client sends none, and would
+    /// report the mere locks as a commit.
+    pub fn accepts_fallback(&self) -> bool {
+        !self.min_commit_ts.is_zero() || !self.max_commit_ts.is_zero()
+    }
+}
+
 /// One-phase commit of an optimistic, serializable transaction. If the store cannot tell at once
 /// that the reads are still valid, it only locks the keys, as for two-phase commit.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! is in [`crate::future_ts`].
 
 use futures_util::future::try_join;
-use kiva_base::Timestamp;
+use kiva_base::{RegionError, Timestamp};
 use kiva_raftstore::proposal::ProposalError;
 use kiva_txn::flaw::{self, TxnFlaw};
 
@@ -41,22 +41,29 @@ impl Shared {
         Box::pin(try_join(replication, wait)).await.map(drop)
     }
 
-    /// Makes a command take two phases if its calculated commit timestamp, at least
-    /// `min_commit_ts`, could lie beyond the horizon, or in the future of its validation.
-    pub(super) async fn limit_commit_ts(
+    /// Returns the timestamp that the scheduler has to confirm before a command commits at
+    /// `min_commit_ts` or later: one beyond the horizon, or in the future of its validation.
+    pub(super) async fn unconfirmed_ts(
         &self,
         command: &mut impl WriteCommand,
         min_commit_ts: Timestamp,
-    ) {
+    ) -> Option<Timestamp> {
         let future_ts = self.concurrency.future_ts();
         let largest = min_commit_ts.prev().max(command.stored_ts().largest);
+        if !future_ts.is_within_horizon(largest) {
+            return Some(largest);
+        }
         let must_be_past = command.validates_ahead_of_client(min_commit_ts)
             && !flaw::has(TxnFlaw::ValidationInTheFuture);
-        if !future_ts.is_within_horizon(largest)
-            || must_be_past && !Box::pin(future_ts.confirm_past(min_commit_ts)).await
-        {
-            command.fall_back_to_two_phases();
-        }
+        (must_be_past && !Box::pin(future_ts.confirm_past(min_commit_ts)).await)
+            .then_some(min_commit_ts)
+    }
+
+    /// Waits until the scheduler has confirmed `ts`. Fails early if it does not answer.
+    pub(super) async fn wait_for_scheduler(&self, ts: Timestamp) -> Result<(), RegionError> {
+        let future_ts = self.concurrency.future_ts();
+        future_ts.check_contact(ts).await?;
+        future_ts.wait_until_past(ts).await
     }
 
     fn must_wait(&self, ctx: &CommandContext, commit_ts: Timestamp) -> bool {

@@ -291,3 +291,22 @@ fn without_the_scheduler_reads_continue_and_no_commit_is_acknowledged() {
     timed.oracle.is_down.store(false, Ordering::SeqCst);
     assert_eq!(timed.run(executor.write(ctx, commit)).unwrap(), Ok(commit_ts));
 }
+
+/// The official Rust client would report the locks of a fallback as a commit.
+#[test]
+fn without_the_scheduler_a_client_that_knows_no_fallback_is_refused() {
+    for mode in [CommitMode::OnePhase, CommitMode::Async { secondaries: Vec::new() }] {
+        let timed = TimedStore::new();
+        let Store { executor, ctx, clock, .. } = &timed.store;
+        timed.oracle.is_down.store(true, Ordering::SeqCst);
+        clock.advance(Duration::from_secs(60));
+        let put = Prewrite { min_commit_ts: Timestamp::ZERO, ..timed.put("k", mode) };
+        let refused = timed.run(executor.write(ctx, put.clone()));
+        assert!(matches!(refused, Err(Error::Region(RegionError::ServerIsBusy { .. }))));
+        let read_ts = timed.oracle.allocate();
+        assert!(!timed.read("k", read_ts).unwrap());
+
+        timed.oracle.is_down.store(false, Ordering::SeqCst);
+        assert!(timed.run(executor.write(ctx, put)).unwrap().unwrap().commit_ts() > read_ts);
+    }
+}
