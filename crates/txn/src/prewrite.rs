@@ -103,7 +103,7 @@ pub fn prewrite_for_version(
     let mut checker = PrewriteChecker {
         request,
         reader: MvccReader::new(view),
-        accepted: AcceptedMutations::default(),
+        accepted: AcceptedMutations::of(request),
         locked: Vec::new(),
         assertion_failed: None,
     };
@@ -442,7 +442,6 @@ impl<'a> PrewriteChecker<'a> {
         if !self.locked.is_empty() {
             return Ok(Outcome::refused(self.locked));
         }
-        let (writer, reply) = self.accepted.write(self.request, &self.reader, max_ts, version)?;
-        Ok(Outcome { batch: writer.into_batch(), reply: Ok(reply) })
+        self.accepted.write(self.request, &self.reader, max_ts, version)
     }
 }

@@ -15,14 +15,18 @@
 //! such a lock says that the primary decides. `Async` also falls back if a key is only checked for
 //! existence: no lock could tell other clients, or a repetition, that the check has passed. Zero
 //! timestamps in the reply report the fallback.
+//!
+//! A client that [accepts no fallback](Prewrite::accepts_fallback) gets none from `Async`. It lists
+//! its checked keys among the secondaries and commits them, so they are locked like the others. In
+//! the remaining cases it is refused.
 
-use kiva_base::error::LockKind;
+use kiva_base::error::{KeyError, LockKind};
 use kiva_base::{ClusterVersion, EncodedKey, Timestamp};
 
 use super::{CommitMode, Mutation, MutationOp, Prewrite, PrewriteReply};
 use crate::flaw::{self, TxnFlaw};
 use crate::lock::Lock;
-use crate::outcome::TxnError;
+use crate::outcome::{Outcome, TxnError};
 use crate::reader::MvccReader;
 use crate::write::Write;
 use crate::writer::MvccWriter;
@@ -37,6 +41,8 @@ pub(super) struct AcceptedMutations<'a> {
     has_two_phase_lock: bool,
     /// Set if the request has mere existence checks.
     has_checks: bool,
+    /// Set for an async commit that must not fall back.
+    must_stay_async: bool,
 }
 
 struct AcceptedMutation<'a> {
@@ -47,10 +53,15 @@ struct AcceptedMutation<'a> {
 }
 
 impl<'a> AcceptedMutations<'a> {
+    pub(super) fn of(request: &Prewrite) -> Self {
+        let is_async = matches!(request.mode, CommitMode::Async { .. });
+        Self { must_stay_async: is_async && !request.accepts_fallback(), ..Self::default() }
+    }
+
     /// Adds a mutation.
     pub(super) fn add(&mut self, mutation: &'a Mutation, key: EncodedKey, own_lock: Option<Lock>) {
         match mutation.op {
-            MutationOp::CheckNotExists => self.has_checks = true,
+            MutationOp::CheckNotExists if !self.must_stay_async => self.has_checks = true,
             _ => self.mutations.push(AcceptedMutation { mutation, key, own_lock }),
         }
     }
@@ -73,7 +84,7 @@ impl<'a> AcceptedMutations<'a> {
         reader: &MvccReader<'_>,
         max_ts: Timestamp,
         version: ClusterVersion,
-    ) -> Result<(MvccWriter, PrewriteReply), TxnError> {
+    ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
         let mut writer = MvccWriter::for_version(version);
         let max_read_ts =
             if flaw::has(TxnFlaw::CommitTsIgnoresMaxTs) { Timestamp::ZERO } else { max_ts };
@@ -125,6 +136,10 @@ impl<'a> AcceptedMutations<'a> {
                     writer.put_lock(&accepted.key, &lock);
                 }
             }
+            _ if self.must_stay_async => {
+                let reason = "this async commit needs two phases: set max_commit_ts to allow that";
+                return Ok(Outcome::refused(vec![KeyError::Abort(reason.to_owned())]));
+            }
             _ => {
                 for accepted in &self.mutations {
                     let shared_with = accepted.shared_with(reader)?;
@@ -136,7 +151,7 @@ impl<'a> AcceptedMutations<'a> {
                 }
             }
         }
-        Ok((writer, reply))
+        Ok(Outcome { batch: writer.into_batch(), reply: Ok(reply) })
     }
 }
 
