@@ -25,7 +25,7 @@ impl Client {
             let writes = Vec::from_iter(pairs.into_iter().map(|(key, value)| PendingWrite {
                 key: core.txn.wire(&key),
                 change: MutationOp::Put(value),
-                is_locked: false,
+                locked_at: None,
             }));
             let batches = group_by_region(core, &core.txn, writes, &mut retry).await?;
             let commits =

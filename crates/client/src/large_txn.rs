@@ -223,7 +223,7 @@ impl LargeTransaction {
             let mutation = |(key, change): (Key, MutationOp)| PendingWrite {
                 key: core.txn.wire(&key),
                 change,
-                is_locked: false,
+                locked_at: None,
             };
             let committed = committer.commit(rest.into_iter().map(mutation).collect()).await?;
             return Ok(committed.map(|committed| {

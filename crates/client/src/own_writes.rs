@@ -18,8 +18,9 @@ pub(crate) struct PendingWrite {
     /// Key in wire form.
     pub(crate) key: Bytes,
     pub(crate) change: MutationOp,
-    /// True if the key has a pessimistic lock.
-    pub(crate) is_locked: bool,
+    /// Timestamp of the locking read on which the write rests, zero if unknown; `None` if it rests
+    /// on the snapshot. The prewrite fails if the key has changed since.
+    pub(crate) locked_at: Option<Timestamp>,
 }
 
 /// Returns the part of a prewrite that follows from its writes. `for_update_ts` is zero for an
@@ -31,13 +32,17 @@ pub(crate) fn prewrite_of(writes: &[PendingWrite], for_update_ts: Timestamp) -> 
         assertion: Default::default(),
     };
     let action = |write: &PendingWrite| {
-        if write.is_locked {
+        if write.locked_at.is_some() {
             PessimisticAction::PessimisticCheck
         } else {
             PessimisticAction::ConstraintCheck
         }
     };
+    let expected = |(position, write): (usize, &PendingWrite)| {
+        Some((position, write.locked_at.filter(|ts| !ts.is_zero())?))
+    };
     Prewrite {
+        expected_for_update: writes.iter().enumerate().filter_map(expected).collect(),
         mutations: writes.iter().map(mutation).collect(),
         for_update_ts,
         pessimistic_actions: if for_update_ts.is_zero() {

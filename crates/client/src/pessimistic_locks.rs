@@ -50,8 +50,7 @@ pub(crate) struct PessimisticLocks {
     began: Began,
     /// Primary key in wire form, after the first lock.
     primary: Option<Bytes>,
-    /// Values of the locked keys.
-    values: BTreeMap<Key, Option<Bytes>>,
+    held: BTreeMap<Key, HeldLock>,
     /// Keys whose lock request failed. They may be locked, because an answer may have been lost.
     maybe_locked: BTreeSet<Key>,
     /// Timestamp up to which the transaction has seen other writes.
@@ -60,6 +59,13 @@ pub(crate) struct PessimisticLocks {
     heartbeat_guard: Arc<()>,
     /// Error after which the transaction has to start again, whatever its caller makes of it.
     deadlock: Option<CommitError>,
+}
+
+/// State of a key when the transaction first locked it.
+struct HeldLock {
+    value: Option<Bytes>,
+    /// Timestamp of that value. `None` if the key was written before, by what the snapshot showed.
+    locked_at: Option<Timestamp>,
 }
 
 /// Next step after a refused lock request for a single key.
@@ -76,7 +82,7 @@ impl PessimisticLocks {
             start_ts,
             began,
             primary: None,
-            values: BTreeMap::new(),
+            held: BTreeMap::new(),
             maybe_locked: BTreeSet::new(),
             for_update_ts: start_ts,
             heartbeat_guard: Arc::default(),
@@ -95,7 +101,12 @@ impl PessimisticLocks {
 
     /// Returns the value of a locked key.
     pub(crate) fn value_of(&self, key: &Key) -> Option<&Option<Bytes>> {
-        self.values.get(key)
+        self.held.get(key).map(|lock| &lock.value)
+    }
+
+    /// Returns the timestamp of the lock on which the write of a key rests, if any.
+    pub(crate) fn locked_at(&self, key: &Key) -> Option<Timestamp> {
+        self.held.get(key)?.locked_at
     }
 
     /// Returns the deadlock that has ended a request for a lock, if any.
@@ -119,7 +130,7 @@ impl PessimisticLocks {
     ) -> Result<(), CommitError> {
         let core = self.core.clone();
         let mut retry = core.retry_state(timeout);
-        let new: BTreeSet<_> = keys.iter().filter(|key| !self.values.contains_key(key)).collect();
+        let new: BTreeSet<_> = keys.iter().filter(|key| !self.held.contains_key(key)).collect();
         let mut remaining: Vec<Key> = new.into_iter().cloned().collect();
         // Recorded before the request, because the call may be cancelled.
         self.maybe_locked.extend(remaining.iter().cloned());
@@ -155,8 +166,7 @@ impl PessimisticLocks {
             match locked {
                 Ok(locked) if locked.len() == count => {
                     for (key, locked) in remaining.drain(..count).zip(locked) {
-                        writes.entry(key.clone()).or_insert(MutationOp::Lock);
-                        self.add(key, locked);
+                        self.add(key, locked, writes);
                     }
                     at_once = fitting;
                     retry.backoff.reset(core.clock.now());
@@ -203,8 +213,8 @@ impl PessimisticLocks {
         })
     }
 
-    /// Records a locked key.
-    fn add(&mut self, key: Key, locked: LockedKey) {
+    /// Records a key that the last request has locked.
+    fn add(&mut self, key: Key, locked: LockedKey, writes: &mut BTreeMap<Key, MutationOp>) {
         if self.primary.is_none() {
             let primary = self.core.txn.wire(&key);
             self.primary = Some(primary.clone());
@@ -215,7 +225,10 @@ impl PessimisticLocks {
         }
         self.for_update_ts = self.for_update_ts.max(locked.conflict_ts);
         self.maybe_locked.remove(&key);
-        self.values.insert(key, locked.value);
+        let locked_at = (!writes.contains_key(&key)).then_some(self.for_update_ts);
+        writes.entry(key.clone()).or_insert(MutationOp::Lock);
+        // The transaction has read the first value, even if it has lost that lock since.
+        self.held.entry(key).or_insert(HeldLock { value: locked.value, locked_at });
     }
 
     /// Handles the error of a lock request for a single key: resolves the lock or updates the
@@ -270,13 +283,13 @@ impl PessimisticLocks {
     /// Leaves the release of the locks to the commit. Only keys unknown to the commit are still
     /// released on drop.
     pub(crate) fn hand_over(&mut self) {
-        self.values.clear();
+        self.held.clear();
     }
 }
 
 impl Drop for PessimisticLocks {
     fn drop(&mut self) {
-        let keys = self.values.keys().chain(&self.maybe_locked);
+        let keys = self.held.keys().chain(&self.maybe_locked);
         let keys: Vec<Bytes> = keys.map(|key| self.core.txn.wire(key)).collect();
         if keys.is_empty() {
             return;

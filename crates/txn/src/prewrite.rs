@@ -27,6 +27,9 @@
 //! | `Skip` | replaced | lock lost, if written after `for_update_ts` | fails with that lock |
 //! | `ConstraintCheck` | replaced | as an optimistic prewrite | fails with that lock |
 //!
+//! An own lock does not excuse a write that the client has not seen: one after `start_ts` under
+//! `ConstraintCheck`, or after the key's [timestamp](Prewrite::expected_for_update).
+//!
 //! **Large transactions** prewrite while they run and may write a key again; see the module
 //! `generations`.
 //!
@@ -222,11 +225,12 @@ impl<'a> PrewriteChecker<'a> {
             }
             Some(lock) if lock.kind == LockKind::Pessimistic && is_pessimistic => {
                 let expected = self.request.expected_for_update.get(&position);
-                if expected.is_some_and(|expected| *expected != lock.for_update_ts) {
+                if let Some(seen_ts) = expected
+                    && !self.has_protected(&key, lock.for_update_ts, *seen_ts)?
+                {
                     return Ok(KeyCheck::Refuse(pessimistic_lock_lost(start_ts, mutation)));
                 }
-                // The client does not know of this lock, nor of a newer write that it may have
-                // ignored.
+                // The write rests on the snapshot, and the lock may have ignored a newer one.
                 if action == PessimisticAction::ConstraintCheck {
                     let newest = self.newest_record(&key)?;
                     if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
@@ -291,6 +295,18 @@ impl<'a> PrewriteChecker<'a> {
         }
         self.accepted.add(mutation, key, None);
         Ok(KeyCheck::Continue)
+    }
+
+    /// Returns true if an own lock has kept its key as the client saw it at `seen_ts`. A later
+    /// request may have renewed the lock, or taken it again after its loss.
+    fn has_protected(
+        &self,
+        key: &EncodedKey,
+        locked_ts: Timestamp,
+        seen_ts: Timestamp,
+    ) -> Result<bool, TxnError> {
+        Ok(locked_ts == seen_ts
+            || locked_ts > seen_ts && !self.reader.has_commit_after(key, seen_ts)?)
     }
 
     fn newest_record(&self, key: &EncodedKey) -> Result<Option<(Timestamp, Write)>, TxnError> {

@@ -168,7 +168,8 @@ pub struct LockScan {
 pub struct LockedPage {
     /// Locked keys with their latest values, in key order.
     pub pairs: Vec<(Key, Bytes)>,
-    /// Newest commit among them; zero if none is above the timestamp of the request.
+    /// Timestamp of the last lock if it is above that of the request, which all others have;
+    /// otherwise zero.
     pub for_update_ts: Timestamp,
     /// True if the range has no further keys in the region. Otherwise there is at least one pair.
     pub is_finished: bool,

@@ -31,7 +31,7 @@ pub struct Prewrite {
     pub for_update_ts: Timestamp,
     /// Check for each mutation of a pessimistic transaction, by position.
     pub pessimistic_actions: Vec<PessimisticAction>,
-    /// Expected `for_update_ts` of the own pessimistic lock, by position of the mutation.
+    /// Timestamp at which the client has locked and seen a key, by position of the mutation.
     pub expected_for_update: BTreeMap<usize, Timestamp>,
     /// Commit protocol of the transaction.
     pub mode: CommitMode,

@@ -106,7 +106,7 @@ impl Flusher {
         let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
             key: codec.wire(key),
             change: change.clone(),
-            is_locked: false,
+            locked_at: None,
         };
         let mut mutations: Vec<PendingWrite> = changes.iter().map(mutation).collect();
         let (Some(first), Some(last)) = (mutations.first(), mutations.last()) else { return };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kiva_api::store::{ExtensionReply, ExtensionRequest, LockScan, LockedKey, MutationOp};
-use kiva_base::{Key, KeyError, KeyRange, Order, successor};
+use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp, successor};
 
 use super::PessimisticLocks;
 use crate::committer::lock_ttl_ms;
@@ -51,7 +51,7 @@ impl PessimisticLocks {
         let rest = last.and_then(|last| KeyRange::new(successor(&last.0), scan.rest.end().clone()));
         scan.rest = rest.unwrap_or(KeyRange::EMPTY);
         self.lock(&keys, scan.wait, writes, scan.timeout).await?;
-        keys.retain(|key| self.values.contains_key(key));
+        keys.retain(|key| self.held.contains_key(key));
         Ok(keys)
     }
 
@@ -102,16 +102,14 @@ impl PessimisticLocks {
         let is_done = remaining.is_done();
         let rest = KeyRange::new(remaining.lower, remaining.upper).filter(|_| !is_done);
         scan.rest = rest.and_then(|wire| codec.user_range(&wire)).unwrap_or(KeyRange::EMPTY);
-        let mut keys = Vec::with_capacity(page.pairs.len());
+        let count = page.pairs.len();
+        let mut keys = Vec::with_capacity(count);
         for (wire, value) in page.pairs {
             let key = codec.user(wire.0)?;
-            writes.entry(key.clone()).or_insert(MutationOp::Lock);
-            let locked =
-                LockedKey { value: Some(value), exists: true, conflict_ts: page.for_update_ts };
-            // The transaction has read the earlier value, even if it has lost that lock since.
-            if !self.values.contains_key(&key) {
-                self.add(key.clone(), locked);
-            }
+            let is_last = keys.len() + 1 == count;
+            let conflict_ts = if is_last { page.for_update_ts } else { Timestamp::ZERO };
+            let locked = LockedKey { value: Some(value), exists: true, conflict_ts };
+            self.add(key.clone(), locked, writes);
             keys.push(key);
         }
         Ok(Some(keys))

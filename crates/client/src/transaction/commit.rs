@@ -108,7 +108,7 @@ impl Transaction {
         // Keys that are locked but not written need no commit, except as the proof that values
         // from different moments were all current at once.
         let is_mere_lock =
-            |(key, change): (_, &_)| *change == MutationOp::Lock && self.is_locked(key);
+            |(key, change): (_, &_)| *change == MutationOp::Lock && self.locked_at(key).is_some();
         if self.writes.is_empty() || (reads.is_none() && self.writes.iter().all(is_mere_lock)) {
             return Ok(None);
         }
@@ -140,11 +140,15 @@ impl Transaction {
         Committer { modes: self.modes, fresh_ts: self.fresh_ts, ..committer }
     }
 
+    fn locked_at(&self, key: &Key) -> Option<Timestamp> {
+        self.locks.as_ref()?.locked_at(key)
+    }
+
     fn pending_writes(&self) -> Vec<PendingWrite> {
         let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
             key: self.snapshot.core().txn.wire(key),
             change: change.clone(),
-            is_locked: self.is_locked(key),
+            locked_at: self.locked_at(key),
         };
         self.writes.iter().map(mutation).collect()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use kiva_client::IsolationLevel::{Serializable, Snapshot};
 use kiva_client::LockWait::{NoWait, SkipLocked, Wait};
-use kiva_client::{Client, Key, KeyRange, RunError, Transaction};
+use kiva_client::{Client, CommitError, IsolationLevel, Key, KeyRange, RunError, Transaction};
 use kiva_testkit::client_world::World;
 
 use crate::atomic::{contents, show};
@@ -202,4 +202,66 @@ fn close_does_not_wait_for_an_open_transaction_or_for_ever() {
     holder.rollback();
     world.run(client.close());
     assert!(world.elapsed() - before <= 2 * kiva_client::limits::OPERATION_TIMEOUT);
+}
+
+/// Returns a world in which `a` is 100, and a transaction that has begun afterwards.
+fn account(isolation: IsolationLevel) -> (World, Client, Transaction) {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    world.run(commit_puts(&client, &["a"], "100")).unwrap();
+    let txn = world.run(client.begin_with(isolation)).unwrap();
+    (world, client, txn)
+}
+
+#[test]
+fn a_lock_that_is_lost_and_taken_again_loses_no_update() {
+    for isolation in [Snapshot, Serializable] {
+        let (world, client, mut txn) = account(isolation);
+        let scan = |txn: &mut Transaction| {
+            show(&world.run(txn.scan_for_update(KeyRange::ALL, 9, SkipLocked)).unwrap())
+        };
+        assert_eq!(scan(&mut txn), "a=100");
+        // Without its heartbeats the lock expires.
+        world.drop_tasks();
+        world.run(commit_puts(&client, &["a"], "150")).unwrap();
+        scan(&mut txn);
+        txn.put("a", "90");
+        let refused = world.run(txn.commit());
+        assert!(matches!(refused, Err(CommitError::RolledBack(_))), "{refused:?}");
+        assert_eq!(contents(&world), "a=150");
+    }
+}
+
+#[test]
+fn repeated_locking_scans_commit_over_writes_that_they_have_seen() {
+    let (world, client, mut txn) = account(Snapshot);
+    for (keys, expected) in [(["c", "b"], "a=100 b=1 c=1"), (["d", "e"], "a=100 b=1 c=1 d=1 e=1")] {
+        for key in keys {
+            world.run(commit_puts(&client, &[key], "1")).unwrap();
+        }
+        let pairs = world.run(txn.scan_for_update(KeyRange::ALL, 9, SkipLocked)).unwrap();
+        assert_eq!(show(&pairs), expected);
+    }
+    for key in ["a", "b", "c", "d"] {
+        txn.delete(key);
+    }
+    world.run(txn.commit()).unwrap();
+    assert_eq!(contents(&world), "e=1");
+}
+
+#[test]
+fn a_key_that_was_written_before_its_lock_is_checked_against_the_snapshot() {
+    for wait in [Wait, NoWait, SkipLocked] {
+        for (has_rival, expected) in [(true, "a=150"), (false, "a=90")] {
+            let (world, client, mut txn) = account(Snapshot);
+            txn.put("a", "90");
+            if has_rival {
+                world.run(commit_puts(&client, &["a"], "150")).unwrap();
+            }
+            world.run(txn.scan_for_update(KeyRange::ALL, 9, wait)).unwrap();
+            let committed = world.run(txn.commit());
+            assert_eq!(committed.is_err_and(|it| it.is_conflict()), has_rival, "{wait:?}");
+            assert_eq!(contents(&world), expected);
+        }
+    }
 }

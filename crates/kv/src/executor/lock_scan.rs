@@ -68,9 +68,11 @@ impl Executor {
                 let Some(value) = locked.value else { continue };
                 request.primary.get_or_insert_with(|| key.clone());
                 size += key.as_bytes().len() + value.len();
-                page.for_update_ts = page.for_update_ts.max(locked.conflict_ts);
+                page.for_update_ts = locked.conflict_ts;
                 page.pairs.push((key.clone(), value));
-                if page.pairs.len() == limit || size >= LOCK_SCAN_SIZE_MAX {
+                // The client needs the timestamp of each lock, and a page has only one.
+                let is_newer = !locked.conflict_ts.is_zero();
+                if is_newer || page.pairs.len() == limit || size >= LOCK_SCAN_SIZE_MAX {
                     return Ok(Ok(()));
                 }
             }

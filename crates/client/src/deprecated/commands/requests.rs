@@ -245,7 +245,7 @@ fn current_prewrite(it: Prewrite) -> api::Prewrite {
             Change::Lock => MutationOp::Lock,
             Change::CheckNotExists => MutationOp::CheckNotExists,
         };
-        PendingWrite { key, change, is_locked }
+        PendingWrite { key, change, locked_at: is_locked.then_some(Timestamp::ZERO) }
     };
     let writes: Vec<_> = it.mutations.into_iter().map(write).collect();
     api::Prewrite {
