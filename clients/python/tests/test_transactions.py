@@ -168,6 +168,25 @@ class Transactions(Case):
             list(threads.map(lambda _: client.run(increment), range(24)))
         self.assertEqual(self.stored("n"), b"24")
 
+    def test_an_addition_conflicts_only_if_its_key_was_read(self) -> None:
+        def stock_after_two_sales(is_in_stock: Callable[[Transaction], bool]) -> bytes | None:
+            def sell(txn: Transaction) -> None:
+                if is_in_stock(txn):
+                    self.store({"stock": 0, "other": 0})
+                    txn.add(self.key("stock"), -1)
+
+            self.store({"stock": 1, "other": 1})
+            self.client.run(sell)
+            return self.stored("stock")
+
+        for is_in_stock, expected in [
+            (lambda txn: txn.get_int(self.key("stock")) > 0, b"0"),
+            (lambda txn: list(txn.scan(prefix=self.prefix))[1].value == b"1", b"0"),
+            (lambda txn: txn.get_int(self.key("other")) > 0, b"-1"),
+            (lambda txn: next(txn.scan(prefix=self.prefix, limit=1)).value == b"1", b"-1"),
+        ]:
+            self.assertEqual(stock_after_two_sales(is_in_stock), expected)
+
     def test_large_values_pass_and_refusals_have_their_types(self) -> None:
         client = self.connect(ADDRESSES)
         value = random.Random(1).randbytes(300_000)

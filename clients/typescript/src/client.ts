@@ -50,7 +50,7 @@ export class Client {
       for (;;) {
         isReserved = retry !== undefined;
         const startTs = isReserved ? await this.#begin(retry) : undefined;
-        const state = new State(this.#servers, startTs, isolation === "serializable");
+        const state = new State(this.#servers, startTs, isolation);
         const began = performance.now();
         let result: T;
         try {
@@ -103,7 +103,7 @@ export class Client {
 
   /** Returns the data at a timestamp; by default at the time of the first read. */
   snapshot(ts?: bigint): Snapshot {
-    return new Snapshot(new State(this.#servers, ts, false));
+    return new Snapshot(new State(this.#servers, ts));
   }
 
   /** Decides an `UnknownOutcomeError`: the commit timestamp, or undefined for a rollback. */

@@ -62,7 +62,8 @@ export class State {
   constructor(
     private readonly servers: Servers,
     public startTs: bigint | undefined,
-    readonly isSerializable: boolean,
+    /** Undefined for a snapshot, which may live for long and so records no reads. */
+    readonly isolation?: Isolation,
   ) {}
 
   checkOpen(): void {
@@ -90,10 +91,24 @@ export class State {
     const mutations = [...this.writes].flatMap(([key, own]) =>
       own.map((mutation) => ({ ...mutation, key: encode(key) })),
     );
+    const checked = this.isolation === "serializable" ? this.#allReads() : this.#readAtomicKeys();
+    return { start_ts: this.startTs, mutations, ...(checked.reads.length > 0 && checked) };
+  }
+
+  #allReads() {
     const keys = [...this.readKeys].map((key) => ({ key: encode(key) }));
     const reads = [...keys, ...[...this.scans.values()].map(encodeBounds)];
-    const scanned = [...this.scans.keys()].map(encodeBounds);
-    return { start_ts: this.startTs, mutations, ...(reads.length > 0 && { reads, scanned }) };
+    return { reads, scanned: [...this.scans.keys()].map(encodeBounds) };
+  }
+
+  /** Returns the keys whose atomic operations may rest on what was read of them. */
+  #readAtomicKeys() {
+    const covered = [...this.scans.values()];
+    const reads = [...this.writes]
+      .filter(([, own]) => own[0]?.op !== "put" && own[0]?.op !== "delete")
+      .filter(([key]) => this.readKeys.has(key) || covered.some((keys) => contains(keys, key)))
+      .map(([key]) => ({ key: encode(key) }));
+    return { reads };
   }
 }
 
@@ -126,7 +141,7 @@ export class Snapshot {
       wanted.filter(({ own }) => !own?.[0] || "operand" in own[0]).map(({ key }) => key),
     );
     const [stored] = needed.size ? await state.read("get", { keys: [...needed].map(encode) }) : [];
-    if (state.isSerializable) for (const key of needed) state.readKeys.add(key);
+    if (state.isolation) for (const key of needed) state.readKeys.add(key);
     return wanted.map(({ key, own }) => apply(stored?.get(key), own));
   }
 
@@ -171,7 +186,7 @@ export class Snapshot {
           break;
         }
       }
-      if (this.state.isSerializable) this.state.scans.set(range, covered);
+      if (this.state.isolation) this.state.scans.set(range, covered);
       yield* pairs;
       if (covered === range) return;
       left -= pairs.length;

@@ -42,6 +42,27 @@ test("a transaction reads its own writes as they are committed", async (t) => {
   assert.equal(proxy.connections, 1);
 });
 
+test("an addition conflicts only if its key was read", async (t) => {
+  const { client, prefix, store } = await setUp(t);
+  const scan = async (txn: Transaction, limit: number) =>
+    (await collect(txn.scan({ prefix, limit }))).at(-1)?.value;
+  const cases: [(txn: Transaction) => Promise<Buffer | undefined>, bigint][] = [
+    [(txn) => txn.get(`${prefix}stock`), 0n],
+    [(txn) => scan(txn, 2), 0n],
+    [(txn) => txn.get(`${prefix}other`), -1n],
+    [(txn) => scan(txn, 1), -1n],
+  ];
+  for (const [read, expected] of cases) {
+    await store({ stock: 1n, other: 1n });
+    await client.run(async (txn) => {
+      if (`${await read(txn)}` !== "1") return;
+      await store({ stock: 0n, other: 0n });
+      txn.add(`${prefix}stock`, -1n);
+    });
+    assert.equal(await client.snapshot().getBigInt(`${prefix}stock`), expected);
+  }
+});
+
 test("a commit timestamp is readable only after the commit", async (t) => {
   const { client, prefix } = await setUp(t);
   const txn = await client.run(async (txn) => {

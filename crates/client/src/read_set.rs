@@ -1,11 +1,11 @@
-//! Reads of a serializable transaction, and their validation.
+//! Reads of a transaction, and their validation if it is serializable.
 //!
 //! A transaction whose reads give the same results at its commit timestamp is equivalent to one
 //! that ran entirely at that moment (Yabandeh and Gómez Ferro, "A Critique of Snapshot Isolation",
 //! EuroSys 2012). The repeated reads are ordinary ones, so no later commit can go below them,
 //! whatever client it comes from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 use std::sync::{Arc, Mutex};
 
@@ -18,6 +18,7 @@ use kiva_base::{IgnorePoison, Key, KeyError, KeyRange, Order, Timestamp, success
 use crate::error::{CommitError, TxnReadError};
 use crate::keyspace::KeyCodec;
 use crate::limits::{REGION_CONCURRENCY, SCAN_PAGE};
+use crate::options::IsolationLevel;
 use crate::raw::KvPair;
 use crate::runtime::SecretHasher;
 use crate::snapshot::Snapshot;
@@ -27,12 +28,14 @@ use crate::snapshot::Snapshot;
 #[derive(Default)]
 pub(crate) struct ReadSet {
     hasher: SecretHasher,
+    /// Set if the reads are never validated.
+    skips_hashes: bool,
     keys: BTreeMap<Key, Option<u64>>,
     scans: Vec<(KeyRange, Option<ScanDigest>)>,
 }
 
 /// Reads of a transaction, to which its streams add. Clones share them.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct SharedReads(Arc<Mutex<ReadSet>>);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -42,6 +45,11 @@ struct ScanDigest {
 }
 
 impl SharedReads {
+    pub(crate) fn new(isolation: IsolationLevel) -> Self {
+        let skips_hashes = isolation != IsolationLevel::Serializable;
+        Self(Arc::new(Mutex::new(ReadSet { skips_hashes, ..ReadSet::default() })))
+    }
+
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ReadSet) -> T) -> T {
         change(&mut self.0.lock().ignore_poison())
     }
@@ -64,7 +72,7 @@ impl ReadSet {
     }
 
     pub(crate) fn add_key(&mut self, key: Key, value: Option<&Bytes>) {
-        self.keys.entry(key).or_insert(Some(self.hasher.hash_one(value)));
+        self.keys.entry(key).or_insert((!self.skips_hashes).then(|| self.hasher.hash_one(value)));
     }
 
     /// Adds a key that another process has read.
@@ -95,6 +103,7 @@ impl ReadSet {
     /// Adds a range with all its pairs. The pages of one scan become one range.
     pub(crate) fn add_page(&mut self, range: KeyRange, pairs: &[KvPair]) {
         let hasher = &self.hasher;
+        let pairs = if self.skips_hashes { &[] } else { pairs };
         if let Some((last, Some(digest))) = self.scans.last_mut()
             && let Some(both) = last.merge(&range)
         {
@@ -105,6 +114,18 @@ impl ReadSet {
         let mut digest = ScanDigest::default();
         digest.add(hasher, pairs);
         self.scans.push((range, Some(digest)));
+    }
+
+    /// Returns those of the keys that were read or scanned.
+    pub(crate) fn among(&self, mut keys: BTreeSet<Key>) -> Vec<Key> {
+        let mut found = Vec::from_iter(keys.extract_if(.., |key| self.keys.contains_key(key)));
+        for (range, _) in &self.scans {
+            let start = Key(range.start().clone());
+            while let Some(key) = keys.range(&start..).next().filter(|it| range.contains(&it.0)) {
+                found.extend(keys.take(&key.clone()));
+            }
+        }
+        found
     }
 
     pub(crate) fn retain_keys(&mut self, keep: impl Fn(&Key) -> bool) {

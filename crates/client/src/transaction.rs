@@ -16,7 +16,7 @@
 mod commit;
 mod locking;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use crate::own_writes::{self, OwnRange};
 use crate::pessimistic_locks::PessimisticLocks;
 use crate::priority::{Footprint, Priority};
 use crate::raw::KvPair;
-use crate::read_set::{ReadSet, SharedReads, range_of};
+use crate::read_set::{SharedReads, range_of};
 use crate::scan_stream::ScanStream;
 use crate::snapshot::Snapshot;
 
@@ -51,8 +51,9 @@ pub struct Transaction {
     /// Pessimistic locks; `None` before the first.
     locks: Option<PessimisticLocks>,
     modes: CommitModes,
-    /// Reads from the snapshot; `None` under snapshot isolation.
-    reads: Option<SharedReads>,
+    isolation: IsolationLevel,
+    /// Reads from the snapshot.
+    reads: SharedReads,
     /// Ranges that the first scans have asked for, whatever their limits.
     requested: Mutex<Vec<KeyRange>>,
     /// Timestamp that was fetched after the commit was requested, if the caller has one.
@@ -68,7 +69,8 @@ impl Transaction {
             atomics: AtomicWrites::default(),
             locks: None,
             modes: core.commit_modes,
-            reads: (isolation == IsolationLevel::Serializable).then(SharedReads::default),
+            isolation,
+            reads: SharedReads::new(isolation),
             requested: Mutex::default(),
             fresh_ts: None,
             snapshot,
@@ -113,7 +115,7 @@ impl Transaction {
             Some(value) => value.cloned(),
             None => {
                 let value = self.snapshot.get(key.clone()).await?;
-                self.record(|reads| reads.add_key(key.clone(), value.as_ref()));
+                self.reads.update(|reads| reads.add_key(key.clone(), value.as_ref()));
                 value
             }
         };
@@ -133,7 +135,7 @@ impl Transaction {
         let mut pairs = Vec::with_capacity(keys.len());
         for key in keys {
             let value = self.own_value(&key).unwrap_or_else(|| {
-                self.record(|reads| reads.add_key(key.clone(), found.get(&key)));
+                self.reads.update(|reads| reads.add_key(key.clone(), found.get(&key)));
                 found.get(&key)
             });
             let value = self.atomics.apply(&key, value.cloned()).map_err(TxnReadError::Refused)?;
@@ -208,8 +210,8 @@ impl Transaction {
     /// Adds to the number that `key` has at the commit; an absent key counts as zero.
     ///
     /// Numbers are signed 64-bit integers in decimal digits. Another value, or an overflow, fails
-    /// the commit. Atomic operations do not conflict with other writes of their key. A read of the
-    /// key in this transaction applies them to the value in its snapshot.
+    /// the commit. Atomic operations do not conflict with other writes of their key, unless this
+    /// transaction also reads or scans it. Such a read applies them to the value in its snapshot.
     pub fn add(&mut self, key: impl Into<Key>, operand: i64) {
         self.atomics.push(key.into(), AtomicOp::Add(operand));
     }
@@ -232,15 +234,15 @@ impl Transaction {
         self.atomics.push(key.into(), AtomicOp::PutCommitTs);
     }
 
-    /// Makes `key` count as read by a serializable transaction. No effect on others.
+    /// Makes `key` count as read: for a serializable commit, and for its atomic operations.
     pub fn add_read_key(&mut self, key: impl Into<Key>) {
-        self.record(|reads| reads.add_foreign_key(key.into()));
+        self.reads.update(|reads| reads.add_foreign_key(key.into()));
     }
 
-    /// Makes `range` count as scanned by a serializable transaction. No effect on others.
+    /// Makes `range` count as scanned, like [`Transaction::add_read_key`].
     pub fn add_read_range(&mut self, range: KeyRange) {
         if !range.is_empty() {
-            self.record(|reads| reads.add_foreign_range(range));
+            self.reads.update(|reads| reads.add_foreign_range(range));
         }
     }
 
@@ -258,7 +260,7 @@ impl Transaction {
     pub fn priority(&self, earlier: Option<&Priority>) -> Priority {
         let refused = self.locks.iter().flat_map(PessimisticLocks::refused_keys);
         let writes = self.writes.keys().chain(self.atomics.keys()).chain(refused);
-        let reads = self.reads.as_ref().map(|reads| reads.update(|it| it.ranges().collect()));
+        let reads = self.reads_to_validate().map(|reads| reads.update(|it| it.ranges().collect()));
         let footprint = Footprint {
             reads,
             writes: writes.map(range_of).collect(),
@@ -271,9 +273,17 @@ impl Transaction {
     /// Discards the transaction. Equivalent to dropping it.
     pub fn rollback(self) {}
 
-    fn record(&self, add: impl FnOnce(&mut ReadSet)) {
-        if let Some(reads) = &self.reads {
-            reads.update(add);
+    fn reads_to_validate(&self) -> Option<&SharedReads> {
+        (self.isolation == IsolationLevel::Serializable).then_some(&self.reads)
+    }
+
+    /// Subjects those of these keys with atomic operations to the conflict check that were read from
+    /// the snapshot: the operation may rest on what was read.
+    fn check_if_read(&mut self, keys: BTreeSet<Key>) {
+        if !keys.is_empty() {
+            for key in self.reads.update(|reads| reads.among(keys)) {
+                self.lock(key);
+            }
         }
     }
 
@@ -305,13 +315,13 @@ impl Transaction {
         // So own writes beyond the scanned part come after `limit` other pairs.
         let wanted = limit.saturating_add(own.deletions());
         let stored = self.snapshot.pairs(range.clone(), wanted, direction).await?;
-        self.record(|reads| reads.add_scan(range.clone(), wanted, direction, &stored));
+        self.reads.update(|reads| reads.add_scan(range.clone(), wanted, direction, &stored));
         own.merge(&range, stored, limit, direction)
     }
 
     fn stream(&self, range: KeyRange, order: Order) -> ScanStream {
         self.add_requested_range(range.clone());
         let own = self.own_range(&range);
-        ScanStream::new(self.snapshot.clone(), range, order, own, self.reads.clone())
+        ScanStream::new(self.snapshot.clone(), range, order, own, Some(self.reads.clone()))
     }
 }

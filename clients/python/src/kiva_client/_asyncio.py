@@ -68,7 +68,7 @@ class AsyncClient:
 
     def snapshot(self, ts: int | None = None) -> "AsyncSnapshot":
         """Returns the data at a timestamp; by default at the time of the first read."""
-        return AsyncSnapshot(self._pool, State(self._servers, ts, is_serializable=False))
+        return AsyncSnapshot(self._pool, State(self._servers, ts, isolation=None))
 
     async def settle(self, start_ts: int, key: Data) -> int | None:
         """Decides an `UnknownOutcomeError`: the commit timestamp, or `None` for a rollback."""

@@ -69,7 +69,7 @@ class Client:
 
     def snapshot(self, ts: int | None = None) -> "Snapshot":
         """Returns the data at a timestamp; by default at the time of the first read."""
-        return Snapshot(self._pool, State(self._servers, ts, is_serializable=False))
+        return Snapshot(self._pool, State(self._servers, ts, isolation=None))
 
     def settle(self, start_ts: int, key: Data) -> int | None:
         """Decides an `UnknownOutcomeError`: the commit timestamp, or `None` for a rollback."""

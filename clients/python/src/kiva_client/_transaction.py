@@ -76,11 +76,13 @@ def _apply(value: bytes | None, mutations: Iterable[Mutation]) -> bytes | None:
 class State:
     """What a snapshot, or one attempt of a transaction, has read and written."""
 
-    def __init__(self, servers: Servers, start_ts: int | None, is_serializable: bool) -> None:
+    def __init__(self, servers: Servers, start_ts: int | None, isolation: Isolation | None) -> None:
         self.servers = servers
         self.start_ts = start_ts
         self.commit_ts: int | None = None
-        self.is_serializable = is_serializable
+        # A snapshot has no isolation level, and may live for long.
+        self.isolation = isolation
+        self.records_reads = isolation is not None
         self.has_ended = False
         # Only the first mutation of a key can be other than atomic.
         self.writes: dict[bytes, list[Mutation]] = {}
@@ -112,7 +114,7 @@ class State:
         if needed:
             answer = yield from self.read("get", {"keys": [encode(key) for key in needed]})
             stored = _decode_pairs(answer)
-            if self.is_serializable:
+            if self.records_reads:
                 self.read_keys |= needed
         return [_apply(stored.get(key), own) for key, own in wanted]
 
@@ -127,9 +129,20 @@ class State:
     def encode(self) -> Fields:
         """Returns the fields of the commit."""
         mutations = [it.encode(key) for key, own in self.writes.items() for it in own]
-        reads = [{"key": encode(key)} for key in self.read_keys]
-        reads += [scan.covered.encode() for scan in self.scans if scan.covered]
-        scanned = [scan.range.encode() for scan in self.scans if scan.covered]
+        covered = [scan.covered for scan in self.scans if scan.covered]
+        if self.isolation == "serializable":
+            reads = [{"key": encode(key)} for key in self.read_keys]
+            reads += [keys.encode() for keys in covered]
+            scanned = [scan.range.encode() for scan in self.scans if scan.covered]
+        else:
+            # An atomic operation may rest on what was read of its key.
+            atomic = (key for key, own in self.writes.items() if own[0].op not in ("put", "delete"))
+            reads = [
+                {"key": encode(key)}
+                for key in atomic
+                if key in self.read_keys or any(keys.has(key) for keys in covered)
+            ]
+            scanned = []
         return {
             "start_ts": self.start_ts,
             "mutations": mutations,
@@ -158,7 +171,7 @@ class Scan:
         self._left = limit
         self._rest = keys
         self._own = {key: own[:] for key, own in state.writes.items() if keys.has(key)}
-        if state.is_serializable:
+        if state.records_reads:
             state.scans.append(self)
 
     def next_page(self) -> Steps[list[Pair]]:
@@ -205,7 +218,7 @@ class Run:
         if isolation not in get_args(Isolation):
             raise InvalidError('the isolation is "snapshot" or "serializable"')
         self._servers = servers
-        self._state = State(servers, None, isolation == "serializable")
+        self._state = State(servers, None, isolation)
         self._retry: str | None = None
         self._is_reserved = False
         self._backoff: Backoff | None = None
@@ -216,7 +229,7 @@ class Run:
         if self._retry:
             self._is_reserved = True
             start_ts = yield from self._servers.begin(self._retry)
-        self._state = State(self._servers, start_ts, self._state.is_serializable)
+        self._state = State(self._servers, start_ts, self._state.isolation)
         self._body_began = time.monotonic()
         return self._state
 

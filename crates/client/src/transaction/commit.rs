@@ -62,7 +62,7 @@ impl Transaction {
         match self.take_reads() {
             Some(reads) => {
                 let validated = self.validate_now(&reads).await;
-                self.record(|own| *own = reads);
+                self.reads.update(|own| *own = reads);
                 validated
             }
             None => Ok(()),
@@ -96,7 +96,7 @@ impl Transaction {
         let reads = self.take_reads();
         let committed = self.commit_writes(reads.as_ref()).await;
         if let Some(reads) = reads {
-            self.record(|own| *own = reads);
+            self.reads.update(|own| *own = reads);
         }
         committed
     }
@@ -157,11 +157,12 @@ impl Transaction {
     /// them into puts under locks; only those of the commit timestamp stay.
     async fn commit_atomics(&mut self) -> Result<Option<Committed>, CommitError> {
         self.atomics.check().map_err(CommitError::Refused)?;
+        self.check_if_read(self.atomics.keys().cloned().collect());
         // These keys are checked for conflicts anyway, so their values in this transaction count.
         let is_written = |key: &&Key| self.writes.contains_key(key);
         let written = Vec::from_iter(self.atomics.keys().filter(is_written).cloned());
         self.evaluate(written).await?;
-        let has_reads = self.reads.as_ref().is_some_and(|reads| {
+        let has_reads = self.reads_to_validate().is_some_and(|reads| {
             reads.update(|reads| {
                 self.drop_checked_reads(reads);
                 !reads.is_empty()
@@ -202,7 +203,7 @@ impl Transaction {
 
     /// Takes the reads that the check for write conflicts does not cover.
     fn take_reads(&self) -> Option<ReadSet> {
-        let mut reads = self.reads.as_ref()?.update(std::mem::take);
+        let mut reads = self.reads_to_validate()?.update(std::mem::take);
         self.drop_checked_reads(&mut reads);
         Some(reads)
     }

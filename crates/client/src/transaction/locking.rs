@@ -67,6 +67,7 @@ impl Transaction {
         wait: LockWait,
     ) -> Result<Vec<KvPair>, CommitError> {
         let timeout = self.snapshot.timeout();
+        self.check_if_read(self.atomics.keys_in(&range).cloned().collect());
         let mut scan = LockingScan { rest: range, limit, wait, timeout, asks_store: true };
         let mut pairs = Vec::new();
         while scan.limit > 0 && !scan.rest.is_empty() {
@@ -84,6 +85,7 @@ impl Transaction {
         wait: LockWait,
     ) -> Result<(), CommitError> {
         let timeout = self.snapshot.timeout();
+        self.check_if_read(keys.iter().filter(|key| self.atomics.contains(key)).cloned().collect());
         let (locks, writes) = self.locks_and_writes();
         locks.lock(keys, wait, writes, timeout).await
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use kiva_client::{CommitError, KeyRange, KvPair, Transaction};
+use kiva_client::{CommitError, KeyRange, KvPair, LockWait, Transaction};
 use kiva_testkit::client_world::{CallFault, World};
 
 use crate::transaction::commit_puts;
@@ -254,4 +254,57 @@ fn a_store_without_atomic_commits_gets_locks_instead() {
     commit(&world, |txn| txn.add("a", 1)).unwrap();
     assert!(world.requests().iter().any(|line| line.contains("KvPessimisticLock")));
     assert_eq!(contents(&world), "a=2");
+}
+
+/// Sells the last item of the stock `a` while a rival does. Returns true after a conflict.
+fn sale_conflicts(sell: impl AsyncFn(&mut Transaction)) -> bool {
+    let [in_one_region, in_two] = LAYOUTS.map(|layout| {
+        let world = World::txn(layout);
+        commit(&world, |txn| txn.put("a", "1")).unwrap();
+        let mut txn = world.run(world.fast_client().begin()).unwrap();
+        commit(&world, |rival| rival.add("a", -1)).unwrap();
+        world.run(sell(&mut txn));
+        txn.add("z", 1);
+        let conflicts = world.run(txn.commit()).is_err_and(|it| it.is_conflict());
+        assert_eq!(contents(&world), if conflicts { "a=0" } else { "a=-1 z=1" });
+        conflicts
+    });
+    assert_eq!(in_one_region, in_two);
+    in_two
+}
+
+#[test]
+fn an_operation_conflicts_if_its_key_was_read_from_the_snapshot() {
+    assert!(sale_conflicts(async |txn| {
+        txn.get("a").await.unwrap();
+        txn.add("a", -1);
+    }));
+    assert!(sale_conflicts(async |txn| {
+        txn.add("a", -1);
+        txn.batch_get(vec!["a".into()]).await.unwrap();
+    }));
+    assert!(sale_conflicts(async |txn| {
+        txn.scan(KeyRange::ALL, 1).await.unwrap();
+        txn.add("a", -1);
+        txn.get_for_update("a").await.unwrap();
+    }));
+    assert!(sale_conflicts(async |txn| {
+        txn.scan_stream(KeyRange::ALL).next().await.unwrap().unwrap();
+        txn.add("a", -1);
+        txn.scan_for_update(KeyRange::ALL, 1, LockWait::SkipLocked).await.unwrap();
+    }));
+}
+
+#[test]
+fn an_operation_does_not_conflict_after_other_reads() {
+    assert!(!sale_conflicts(async |txn| {
+        txn.get("b").await.unwrap();
+        txn.scan(KeyRange::prefix("c"), 9).await.unwrap();
+        txn.add("a", -1);
+    }));
+    assert!(!sale_conflicts(async |txn| {
+        txn.get("a").await.unwrap();
+        assert_eq!(number(txn.get_for_update("a").await.unwrap()), 0);
+        txn.add("a", -1);
+    }));
 }
