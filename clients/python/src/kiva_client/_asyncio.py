@@ -21,6 +21,7 @@ from ._calls import (
 )
 from ._errors import KivaError, NotSentError, UnavailableError, UnknownOutcomeError, decode_answer
 from ._feed import Event, Feed
+from ._fork import PerProcess
 from ._transaction import Isolation, Pair, Run, Scan, State, Writer, to_int
 
 # Bytes that must move within the allowed silence, so that a slow link is not taken for a dead one.
@@ -253,7 +254,7 @@ class _Pool:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._tls = tls
-        self._idle: list[_Connection] = []
+        self._pools = PerProcess(list[_Connection])
         self._is_closed = False
 
     async def drive(self, steps: Steps[T]) -> T:
@@ -293,6 +294,10 @@ class _Pool:
     def close(self) -> None:
         self._is_closed = True
         self._close_idle()
+
+    @property
+    def _idle(self) -> list[_Connection]:
+        return self._pools.get()
 
     async def _step(self, step: Request | float) -> Fields | None:
         if not isinstance(step, Request):

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import inspect
+import os
 import ssl
 import threading
 import time
@@ -24,6 +25,7 @@ from ._calls import (
 )
 from ._errors import KivaError, NotSentError, UnavailableError, UnknownOutcomeError, decode_answer
 from ._feed import Event, Feed
+from ._fork import PerProcess
 from ._transaction import Isolation, Pair, Run, Scan, State, Writer, to_int
 
 
@@ -164,8 +166,8 @@ class _Pool:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._tls = tls
-        self._lock = threading.Lock()
-        self._idle: list[tuple[Address, http.client.HTTPConnection]] = []
+        self._lock = PerProcess(threading.Lock)
+        self._pools = PerProcess(list[tuple[Address, http.client.HTTPConnection]])
         self._is_closed = False
 
     def drive(self, steps: Steps[T]) -> T:
@@ -188,13 +190,20 @@ class _Pool:
         with self._exchange(request) as response:
             if response.status != 200:
                 decode_answer(response.status, response.read())
+            process = os.getpid()
             while (line := response.readline()).endswith(b"\n"):
                 yield line
+                if os.getpid() != process:
+                    raise EOFError("the stream belongs to the parent process")
             raise EOFError("the server has ended the stream")
 
     def close(self) -> None:
         self._is_closed = True
         self._close_idle()
+
+    @property
+    def _idle(self) -> list[tuple[Address, http.client.HTTPConnection]]:
+        return self._pools.get()
 
     def _step(self, step: Request | float) -> Fields | None:
         if not isinstance(step, Request):
@@ -216,7 +225,7 @@ class _Pool:
                 connection.request("POST", request.path, request.body, headers)
             with connection.getresponse() as response:
                 yield response
-            with self._lock:
+            with self._lock.get():
                 has_room = not self._is_closed and len(self._idle) < IDLE_CONNECTIONS_MAX
                 is_kept = has_room and not response.will_close
                 if is_kept:
@@ -230,7 +239,7 @@ class _Pool:
                 connection.close()
 
     def _take_idle(self, address: Address) -> http.client.HTTPConnection | None:
-        with self._lock:
+        with self._lock.get():
             while self._idle:
                 peer, connection = self._idle.pop()
                 if peer == address:
@@ -254,6 +263,6 @@ class _Pool:
         return connection
 
     def _close_idle(self) -> None:
-        with self._lock:
+        with self._lock.get():
             while self._idle:
                 self._idle.pop()[1].close()
