@@ -1,6 +1,10 @@
 //! Messages of plans and their results, with the fields of TiDB's `tipb` that a store uses.
 //!
 //! They travel as bytes inside a request, so they are not part of `kiva-proto`.
+//!
+//! They are proto2, in which an absent field differs from zero: TiDB may get a null pointer for it,
+//! and takes a response without any field for the end of all responses. So the scalars of results
+//! are `required`, which encodes their zeros too.
 #![expect(missing_docs, reason = "fields have the names of the protocol")]
 
 mod enums;
@@ -207,7 +211,7 @@ pub struct OutputChannel {
 /// Rows of such a channel.
 #[derive(Clone, PartialEq, Message)]
 pub struct IntermediateOutput {
-    #[prost(int32, tag = 1)]
+    #[prost(int32, required, tag = 1)]
     pub encode_type: i32,
     #[prost(message, repeated, tag = 2)]
     pub chunks: Vec<RowChunk>,
@@ -216,16 +220,16 @@ pub struct IntermediateOutput {
 /// Error or warning of an expression.
 #[derive(Clone, PartialEq, Message)]
 pub struct SqlError {
-    #[prost(int32, tag = 1)]
+    #[prost(int32, required, tag = 1)]
     pub code: i32,
-    #[prost(string, tag = 2)]
+    #[prost(string, required, tag = 2)]
     pub msg: String,
 }
 
 /// Encoded rows: `tipb.Chunk`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RowChunk {
-    #[prost(bytes = "bytes", tag = 3)]
+    #[prost(bytes = "bytes", required, tag = 3)]
     pub rows_data: Bytes,
 }
 
@@ -249,11 +253,11 @@ pub struct SelectResponse {
     pub chunks: Vec<RowChunk>,
     #[prost(message, repeated, tag = 4)]
     pub warnings: Vec<SqlError>,
-    #[prost(int64, tag = 6)]
+    #[prost(int64, required, tag = 6)]
     pub warning_count: i64,
     #[prost(message, repeated, tag = 8)]
     pub execution_summaries: Vec<ExecutionSummary>,
-    #[prost(int32, tag = 9)]
+    #[prost(int32, required, tag = 9)]
     pub encode_type: i32,
     #[prost(message, repeated, tag = 11)]
     pub intermediate_outputs: Vec<IntermediateOutput>,
@@ -324,7 +328,7 @@ pub struct AnalyzeReq {
 /// Flajolet-Martin sketch: the hashes without a bit of the mask.
 #[derive(Clone, PartialEq, Message)]
 pub struct FmSketch {
-    #[prost(uint64, tag = 1)]
+    #[prost(uint64, required, tag = 1)]
     pub mask: u64,
     #[prost(uint64, repeated, tag = 2)]
     pub hashset: Vec<u64>,
@@ -335,7 +339,7 @@ pub struct FmSketch {
 pub struct RowSample {
     #[prost(bytes = "bytes", repeated, tag = 1)]
     pub row: Vec<Bytes>,
-    #[prost(int64, tag = 2)]
+    #[prost(int64, required, tag = 2)]
     pub weight: i64,
 }
 
@@ -346,7 +350,7 @@ pub struct RowSampleCollector {
     pub samples: Vec<RowSample>,
     #[prost(int64, repeated, tag = 2)]
     pub null_counts: Vec<i64>,
-    #[prost(int64, tag = 3)]
+    #[prost(int64, required, tag = 3)]
     pub count: i64,
     #[prost(message, repeated, tag = 4)]
     pub fm_sketch: Vec<FmSketch>,
@@ -368,13 +372,13 @@ pub struct AnalyzeColumnsResp {
 /// Bucket of a histogram. Its count includes those of all earlier ones.
 #[derive(Clone, PartialEq, Message)]
 pub struct Bucket {
-    #[prost(int64, tag = 1)]
+    #[prost(int64, required, tag = 1)]
     pub count: i64,
-    #[prost(bytes = "bytes", tag = 2)]
+    #[prost(bytes = "bytes", required, tag = 2)]
     pub lower_bound: Bytes,
-    #[prost(bytes = "bytes", tag = 3)]
+    #[prost(bytes = "bytes", required, tag = 3)]
     pub upper_bound: Bytes,
-    #[prost(int64, tag = 4)]
+    #[prost(int64, required, tag = 4)]
     pub repeats: i64,
     #[prost(int64, optional, tag = 5)]
     pub ndv: Option<i64>,
@@ -383,7 +387,7 @@ pub struct Bucket {
 /// Equi-depth histogram.
 #[derive(Clone, PartialEq, Message)]
 pub struct Histogram {
-    #[prost(int64, tag = 1)]
+    #[prost(int64, required, tag = 1)]
     pub ndv: i64,
     #[prost(message, repeated, tag = 2)]
     pub buckets: Vec<Bucket>,
@@ -408,9 +412,9 @@ pub struct CmSketch {
 /// Value that is counted exactly, instead of in a sketch.
 #[derive(Clone, PartialEq, Message)]
 pub struct FrequentValue {
-    #[prost(bytes = "bytes", tag = 1)]
+    #[prost(bytes = "bytes", required, tag = 1)]
     pub data: Bytes,
-    #[prost(uint64, tag = 2)]
+    #[prost(uint64, required, tag = 2)]
     pub count: u64,
 }
 
@@ -419,15 +423,15 @@ pub struct FrequentValue {
 pub struct SampleCollector {
     #[prost(bytes = "bytes", repeated, tag = 1)]
     pub samples: Vec<Bytes>,
-    #[prost(int64, tag = 2)]
+    #[prost(int64, required, tag = 2)]
     pub null_count: i64,
-    #[prost(int64, tag = 3)]
+    #[prost(int64, required, tag = 3)]
     pub count: i64,
     #[prost(message, optional, tag = 4)]
     pub fm_sketch: Option<FmSketch>,
     #[prost(message, optional, tag = 5)]
     pub cm_sketch: Option<CmSketch>,
-    #[prost(int64, tag = 6)]
+    #[prost(int64, required, tag = 6)]
     pub total_size: i64,
 }
 
@@ -472,10 +476,10 @@ pub struct ChecksumRequest {
 /// Checksum of pairs.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChecksumResponse {
-    #[prost(uint64, tag = 1)]
+    #[prost(uint64, required, tag = 1)]
     pub checksum: u64,
-    #[prost(uint64, tag = 2)]
+    #[prost(uint64, required, tag = 2)]
     pub total_kvs: u64,
-    #[prost(uint64, tag = 3)]
+    #[prost(uint64, required, tag = 3)]
     pub total_bytes: u64,
 }

@@ -407,6 +407,31 @@ fn a_checksum_is_the_crc_of_key_and_value() {
     assert_eq!(ChecksumResponse::decode(data).unwrap(), check);
 }
 
+/// TiDB takes a response without data for the end of all responses.
+#[test]
+fn no_response_of_an_empty_region_is_empty() {
+    let statistics = |kind: AnalyzeType| {
+        let columns_info = scan(false).tbl_scan.unwrap().columns;
+        let analyze = AnalyzeReq {
+            tp: kind as i32,
+            idx_req: Some(AnalyzeIndexReq { bucket_size: 4, num_columns: 1, ..Default::default() }),
+            col_req: Some(AnalyzeColumnsReq { bucket_size: 4, columns_info, ..Default::default() }),
+        };
+        request(104, &analyze)
+    };
+    let requests = [
+        request(103, &plan([scan(false)], &[0])),
+        request(105, &ChecksumRequest::default()),
+        statistics(AnalyzeType::TypeIndex),
+        statistics(AnalyzeType::TypeCommonHandle),
+        statistics(AnalyzeType::TypeColumn),
+        statistics(AnalyzeType::TypeMixed),
+        statistics(AnalyzeType::TypeFullSampling),
+    ];
+    let is_empty = |request| Table([].into()).execute(&request).unwrap().data.is_empty();
+    assert_eq!(requests.map(is_empty), [false; 7]);
+}
+
 #[test]
 fn an_unknown_function_and_endless_nesting_are_refused_by_name() {
     let nested = |depth| (0..depth).fold(column(0), |inner, _| call(UnaryNotInt, [inner]));
