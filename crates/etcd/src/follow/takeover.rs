@@ -65,9 +65,10 @@ struct SentFence {
 }
 
 impl EtcdMember {
-    /// Returns true for a put that is a request for the takeover, and stores nothing.
-    pub async fn asks_for_takeover(&self, put: &PutRequest) -> EtcdResult<bool> {
-        Ok(put.key == TAKEOVER_KEY && self.linearizable_view().await?.state.follow.is_some())
+    /// Returns true for a put that is a request for the takeover, and stores nothing. That holds
+    /// also in a cluster that never followed, whose OK would pass for a takeover.
+    pub fn asks_for_takeover(put: &PutRequest) -> bool {
+        put.key == TAKEOVER_KEY
     }
 
     /// Executes such a put, which needs no confirmation.
@@ -104,7 +105,9 @@ impl EtcdMember {
         let fence_until = share(FENCE_TENTHS);
         let view = self.linearizable_view().await?;
         Rights::of(&*self.auth(&view)?, caller)?.check_root_or(|_| false)?;
-        let no_migration = EtcdError::refused("this cluster was not created with --follow");
+        let no_migration = EtcdError::refused(
+            "this cluster was not created with --follow: start it again on empty directories",
+        );
         refuse_if(view.state.follow.is_none(), no_migration)?;
         let is_following = view.is_following();
         if order.is_forced || !is_following {

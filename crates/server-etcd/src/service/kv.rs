@@ -49,7 +49,7 @@ impl kv_server::Kv for EtcdService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Served<PutResponse> {
-        if self.member.asks_for_takeover(request.get_ref()).await.map_err(status)? {
+        if kiva_etcd::EtcdMember::asks_for_takeover(request.get_ref()) {
             return Box::pin(self.take_over_by_key(request)).await;
         }
         let (caller, request) = self.open(request).await?;

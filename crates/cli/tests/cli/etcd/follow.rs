@@ -133,3 +133,19 @@ async fn a_replaced_source_stops_the_following_visibly() {
 fn all() -> RangeRequest {
     RangeRequest { range_end: vec![0].into(), ..key([0]) }
 }
+
+#[tokio::test]
+async fn a_cluster_that_never_followed_refuses_the_takeover() {
+    let (source, _) = Members::one("").await;
+    let (mut members, _) = Members::one("").await;
+    members.kill(0);
+    members.command(0).push_str(&format!(" --follow http://{}", source.address(0)));
+    members.start_one(0);
+    let new = members.client(0).await;
+    new.insist("serves").await;
+    for value in ["now", "force"] {
+        let (_, message) = error(new.try_put(pair("/kiva/takeover", value)).await);
+        assert!(message.contains("not created with --follow"), "{message}");
+    }
+    assert_eq!(new.range(key("/kiva/takeover")).await.count, 0);
+}

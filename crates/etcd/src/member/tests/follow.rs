@@ -493,14 +493,11 @@ fn a_page_is_compared_at_the_revision_at_which_it_was_read() {
 }
 
 #[test]
-fn only_its_key_asks_a_following_cluster_for_the_takeover() {
-    let asks = |test: &mut TestMember, key: &'static str| {
-        let put = PutRequest { key: key.into(), ..Default::default() };
-        test.drive(async |member| member.asks_for_takeover(&put).await.unwrap())
+fn only_its_key_asks_for_the_takeover() {
+    let asks = |key: &'static str| {
+        EtcdMember::asks_for_takeover(&PutRequest { key: key.into(), ..Default::default() })
     };
-    let mut following = TestMigration::start().test;
-    assert!(asks(&mut following, "/kiva/takeover") && !asks(&mut following, "/kiva/other"));
-    assert!(!asks(&mut TestMember::start(Options::default()), "/kiva/takeover"));
+    assert!(asks("/kiva/takeover") && !asks("/kiva/other"));
 }
 
 #[test]
