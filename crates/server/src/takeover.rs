@@ -9,8 +9,9 @@
 //! | present | as in `origin` | continues with Kiva's data |
 //! | present | newly restored | moves Kiva's data aside, and imports it |
 //! | present | changed otherwise | is refused: either may have the newer data |
+//! | from `--restore-from`, or with that flag | changed in any way | is refused |
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -24,6 +25,8 @@ const DATABASE: &str = "member/snap/db";
 const OWN_WAL: &str = "member/wal";
 const ORIGIN: &str = "origin";
 const ORIGIN_CLUSTER: &str = "origin-cluster";
+/// Start of `origin` if the data has come from `--restore-from`.
+const PASSED_OVER: &str = "passed-over";
 
 /// Reasons why a member does not start on a directory.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +58,8 @@ pub enum TakeoverError {
     /// Data of both, and no way to tell which is meant.
     #[error(
         "it has data of Kiva, and etcd's folder `member` has changed since: to continue with \
-         Kiva's data move `member` away, and to import etcd's move everything else away"
+         Kiva's data move `member` away, and to import etcd's move everything else away and \
+         start without --restore-from"
     )]
     Ambiguous,
 }
@@ -123,7 +127,7 @@ pub fn prepare(
         }
         return Ok(None);
     }
-    if scope == ImportScope::Nothing || has_cluster(directory) && origin.is_none() {
+    if is_passed_over(directory, origin.as_deref(), scope)? {
         tracing::warn!("ignoring etcd's folder `member`: to import it, start on it alone");
         return Ok(None);
     }
@@ -139,6 +143,9 @@ pub fn prepare(
     let origin = origin.filter(|_| has_cluster(directory));
     if origin.as_ref() == Some(&identity) {
         return Ok(Some(database));
+    }
+    if scope == ImportScope::Nothing {
+        return Err(TakeoverError::Ambiguous);
     }
     let log = read_log(directory, wal, applied_index)?;
     let is_restored = log.as_ref().is_some_and(EtcdLog::is_newly_restored);
@@ -169,6 +176,35 @@ pub fn prepare(
     save(directory, ORIGIN, identity.as_bytes())?;
     tracing::info!(revision, "taking over the data of etcd; its files stay unchanged");
     Ok(Some(database))
+}
+
+/// Returns true if Kiva's data comes from elsewhere, and `member` has not changed since. Records
+/// the folder at the first start, without reading it: it may be damaged.
+fn is_passed_over(
+    directory: &Path,
+    origin: Option<&str>,
+    scope: ImportScope,
+) -> Result<bool, TakeoverError> {
+    let database = fs::metadata(directory.join(DATABASE)).ok();
+    let (size, written) = database.map(|it| (it.len(), modified(&it))).unwrap_or_default();
+    let identity = format!("{PASSED_OVER} {size} {}.{}", written.0, written.1);
+    if !has_cluster(directory) {
+        if scope == ImportScope::Nothing {
+            save(directory, ORIGIN, identity.as_bytes())?;
+        }
+        return Ok(scope == ImportScope::Nothing);
+    }
+    let is_unchanged = match origin {
+        Some(origin) if !origin.starts_with(PASSED_OVER) => return Ok(false),
+        Some(origin) => origin == identity,
+        // Releases up to 0.4 have recorded nothing.
+        None => written <= modified(&fs::metadata(directory.join(ETCD_FOLDER))?),
+    };
+    if is_unchanged { Ok(true) } else { Err(TakeoverError::Ambiguous) }
+}
+
+fn modified(metadata: &Metadata) -> (i64, i64) {
+    (metadata.mtime(), metadata.mtime_nsec())
 }
 
 /// Reads etcd's log; `None` if it has no files.

@@ -143,3 +143,34 @@ async fn wrong_flags_for_a_directory_of_etcd_are_refused_and_the_right_ones_star
     members.start_one(0);
     assert_eq!(members.client(0).await.range(key("kept")).await.count, 1);
 }
+
+#[tokio::test]
+async fn a_folder_that_is_restored_after_an_import_by_flag_is_not_ignored() {
+    let (mut members, etcd) = Members::one("").await;
+    let empty = etcd.snapshot().await;
+    etcd.put("later", "").await;
+    let snapshot = etcd.snapshot().await;
+    members.kill(0);
+    let plain = members.command(0).clone();
+    let folder = place(&members, 0, &snapshot, b"damaged");
+    let database = folder.join("snap/db");
+    let with_flag = format!("{plain} --restore-from {} --skip-hash-check", database.display());
+    for command in [&with_flag, &plain, &with_flag] {
+        *members.command(0) = command.clone();
+        members.start_one(0);
+        assert_eq!(members.client(0).await.range(key("later")).await.count, 1);
+        members.kill(0);
+    }
+
+    fs::write(&database, &empty[..empty.len() - 32]).unwrap();
+    fs::write(folder.join("wal").join(WAL_FILE), log(&members, 0, 1, 0)).unwrap();
+    let assert_refused = |command: &str| {
+        let refused = kiva(&Vec::from_iter(command.split_whitespace()));
+        assert!(refused.code == Some(1) && refused.stderr.contains("`member`"), "{refused:?}");
+    };
+    assert_refused(&plain);
+    assert_refused(&with_flag);
+    // Release 0.4 has recorded nothing about the folder.
+    fs::remove_file(folder.with_file_name("origin")).unwrap();
+    assert_refused(&plain);
+}
