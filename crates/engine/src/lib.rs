@@ -288,14 +288,20 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Returns true if stored data is unreadable: by its checksum, or because the disk says so.
+    /// Returns true if stored data is proven wrong. Only that justifies giving it up.
     pub fn is_damage(&self) -> bool {
-        match self {
-            Self::Damaged { .. } => true,
-            Self::Io { action: "read", source, .. } => {
-                source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
-            }
-            _ => false,
-        }
+        matches!(self, Self::Damaged { .. })
+    }
+
+    /// Returns true if the disk has failed a read. The data may be intact, and readable later.
+    pub fn is_read_failure(&self) -> bool {
+        // That kind only sends a read to a thread that may block.
+        matches!(self, Self::Io { action: "read", source, .. }
+            if source.kind() != io::ErrorKind::WouldBlock)
+    }
+
+    /// Returns true if stored data cannot be read now, for one of these two reasons.
+    pub fn is_unreadable(&self) -> bool {
+        self.is_damage() || self.is_read_failure()
     }
 }

@@ -131,6 +131,9 @@ impl TreeEngine {
         let (found, directory_lock) = integrity::check(&path, tolerance)?;
         let store =
             FileStore::new(path.join(integrity::TREE_DIR), options, directory_lock, is_stepped);
+        if tolerance == Tolerance::Anything {
+            store.reports.begin_salvage();
+        }
         let (version, number, marked) = match found {
             Some(found) => {
                 let mut version = found.tables.open(&store)?;

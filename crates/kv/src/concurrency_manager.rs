@@ -368,7 +368,7 @@ impl ConcurrencyManager {
         RegionScan(Box::new(move |engine| {
             let found = match OldestLocks::scan_region(engine, &range) {
                 // The safe timestamp stands still until the replica is repaired.
-                Err(error) if error.is_damage() => OldestLocks::unknown(),
+                Err(error) if error.is_unreadable() => OldestLocks::unknown(),
                 found => found?,
             };
             if let Some(leader) = manager.leader_regions().get_mut(&region) {

@@ -36,14 +36,19 @@ impl Error {
         matches!(self, Self::Region(RegionError::ResponseTooLarge { .. }))
     }
 
-    /// Returns true if the command has met a damaged file.
-    pub(crate) fn is_damage(&self) -> bool {
+    /// Returns the error of the engine that has ended the command, if any.
+    pub(crate) fn of_engine(&self) -> Option<&EngineError> {
         match self {
             Self::Failed(Failure::Engine(error) | Failure::Txn(TxnError::Engine(error))) => {
-                error.is_damage()
+                Some(error)
             }
-            _ => false,
+            _ => None,
         }
+    }
+
+    /// Returns true if the command has met a damaged file, or a disk that fails reads.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.of_engine().is_some_and(EngineError::is_unreadable)
     }
 
     /// Returns a copy for another command of the same batch.

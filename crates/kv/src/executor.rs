@@ -283,11 +283,14 @@ impl Executor {
         let region = ctx.region;
         move |error| {
             self.shared.slow_log.metrics.count_error(kind, &error);
-            if error.is_damage() && self.is_replaceable(region) {
-                let reason = "this replica has a damaged file, and is being replaced".into();
-                return RegionError::ServerIsBusy { reason }.into();
-            }
-            error
+            let reason = match error.of_engine() {
+                Some(cause) if cause.is_read_failure() => "the disk of this store fails to read",
+                Some(cause) if cause.is_damage() && self.is_replaceable(region) => {
+                    "this replica has a damaged file, and is being replaced"
+                }
+                _ => return error,
+            };
+            RegionError::ServerIsBusy { reason: reason.into() }.into()
         }
     }
 

@@ -78,7 +78,7 @@ impl GcWorker {
                     }
                     Ok(None) => {}
                     // The other regions must not wait for its repair.
-                    Err(error) if error.is_damage() => {
+                    Err(error) if error.is_unreadable() => {
                         (remaining, has_future_garbage) = (None, true)
                     }
                     Err(error) => return Err(error),

@@ -184,7 +184,7 @@ impl Executor {
                     Some(record) => Some(record),
                     None => match view.get(Cf::Lock, stored.as_bytes()) {
                         // The next leader of the region finds the lock.
-                        Err(error) if error.is_damage() => None,
+                        Err(error) if error.is_unreadable() => None,
                         record => record?,
                     },
                 };

@@ -92,7 +92,7 @@ impl BackgroundTask {
             Self::CheckSplit { region, version, range, bounds, boundary } => {
                 let measured = match find_split_keys(&*engine.snapshot(), &range, &bounds, boundary)
                 {
-                    Err(error) if error.is_damage() => None,
+                    Err(error) if error.is_unreadable() => None,
                     measured => Some(measured?),
                 };
                 Ok(ApplyResult::SplitChecked { region, version, measured })

@@ -161,3 +161,45 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     salvage(&store, &["--yes"]).done();
     playground(&directory, "1").ctl(&["raw", "put", "a/00", "again"]).done();
 }
+
+/// Returns commands of a shell after which reads of tables fail while the file `switch` exists.
+#[cfg(target_os = "linux")]
+fn with_read_errors(switch: &Path) -> String {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/read_errors.c");
+    let switch = text(switch);
+    format!(
+        "cc -shared -fPIC -o '{switch}.so' '{source}'; \
+         export LD_PRELOAD='{switch}.so' FAIL_READS_IF='{switch}'"
+    )
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn read_errors_on_all_replicas_cost_no_key() {
+    let directory = TempDir::new().unwrap();
+    let switch = directory.path().join("failing");
+    let config = directory.path().join("kiva.toml");
+    fs::write(&config, "[store]\nscrub-interval-ms = 3000").unwrap();
+    let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
+    let flags = ["--data-dir", text(directory.path()), "--config", text(&config)];
+    let server = Server::start_after(&with_read_errors(&switch), &[&free[..], &flags].concat());
+    replicated(&server, 3);
+    let rows = import(&server, &directory, "--raw", "a/");
+    compact(&server, &[]);
+    let before = voters(&server);
+
+    fs::write(&switch, "").unwrap();
+    server.wait_for_log("Input/output error");
+    // The page cache may serve it.
+    let read = kiva(&["ctl", "--schedulers", &server.address, "--timeout=3", "raw", "get", "a/07"]);
+    fs::remove_file(&switch).unwrap();
+    assert!(read.code == Some(0) || read.stderr.contains("fails to read"), "{read:?}");
+
+    assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
+    assert_eq!(voters(&server), before);
+    server.signal(Signal::TERM);
+    for store in ["store-0", "store-1", "store-2"] {
+        let checked = salvage(&directory.path().join(store), &["--dry-run"]);
+        assert!(checked.done().contains("all data is intact"));
+    }
+}

@@ -58,7 +58,7 @@ pub(crate) enum CompactionOutcome {
     Done,
     /// One is due and does not fit on the disk.
     OutOfSpace,
-    /// One waits for another, or for the repair of a damaged file.
+    /// One waits for another, for the repair of a damaged file, or for a disk that fails reads.
     Blocked,
 }
 
@@ -187,7 +187,7 @@ impl Shared {
             // Another writer has taken the space.
             tracing::warn!(%error, "not enough disk space to compact tables");
             self.check_poison().map(|()| CompactionOutcome::OutOfSpace)
-        } else if error.is_damage() && self.quarantines_damage() {
+        } else if error.is_read_failure() || error.is_damage() && self.quarantines_damage() {
             self.store.reports.on_error(&error);
             Ok(CompactionOutcome::Blocked)
         } else {

@@ -7,6 +7,9 @@
 //!
 //! Reads of lost keys fail, also after a restart, and all else works as before. The caller replaces
 //! the range from another replica. Only a salvage makes it readable as it is.
+//!
+//! An I/O error proves nothing about the data, and may hit all replicas at once. It fails the read,
+//! and postpones background work; only a salvage gives such data up.
 
 pub(crate) mod scrub;
 

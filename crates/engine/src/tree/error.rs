@@ -12,6 +12,12 @@ pub(super) fn is_out_of_space(error: &EngineError) -> bool {
     matches!(error, EngineError::Io { source, .. } if kiva_base::is_out_of_space(source))
 }
 
+/// Returns true if the device could not deliver the data, as for a bad sector.
+pub(super) fn is_device_error(error: &EngineError) -> bool {
+    matches!(error, EngineError::Io { action: "read", source, .. }
+        if source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
+}
+
 pub(super) fn damaged(path: &Path, reason: &str) -> EngineError {
     EngineError::Damaged { path: path.to_owned(), reason: reason.to_owned() }
 }

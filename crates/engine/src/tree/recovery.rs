@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 use self::integrity::{check_whole, names};
 use super::Options;
-use super::error::{Result, damaged, io_error, read_error};
+use super::error::{Result, damaged, io_error, is_device_error, read_error};
 use super::files::{FileFormat, FileGuard, FileStore, TABLES_DIR, TreeFile};
 use super::format::legacy::LegacyTable;
 use super::format::legacy::manifest::{self as legacy, ManifestTable};
@@ -65,7 +65,7 @@ impl CheckedTables {
         let content = edits::replay(&manifest.bytes)
             .ok_or_else(|| damaged(&manifest.path, "its list of tables cannot be read"))?;
         let mut tolerate = |checked: Result<()>, needed: Tolerance| match checked {
-            Err(error) if error.is_damage() && tolerance >= needed => {
+            Err(error) if (error.is_damage() || is_device_error(&error)) && tolerance >= needed => {
                 found.push(error);
                 Ok(())
             }

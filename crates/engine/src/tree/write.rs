@@ -241,7 +241,7 @@ impl Shared {
                 deletes.spans.push((span, bytes));
             }
             // Deleting a range is the way to get rid of its damage. That is worth a flush.
-            Err(error) if error.is_damage() && can_excise => {
+            Err(error) if error.is_unreadable() && can_excise => {
                 deletes.spans.push((span, self.store.options.memtable_bytes));
             }
             Err(error) => return Err(error),

@@ -37,7 +37,7 @@ impl Executor {
         let on_error = self.error_handler(ctx, command.kind());
         let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
             Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
-            Err(error) if has_applied && error.is_damage() => Err(Error::Unknown),
+            Err(error) if has_applied && error.is_unreadable() => Err(Error::Unknown),
             deleted => deleted,
         };
         deleted.map_err(on_error)

@@ -120,7 +120,7 @@ fn write(
         && let Some(budget) = SNAPSHOT_BATCH_MAX.checked_sub(new_bytes)
         && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)
             // An ingestion needs no old key, and makes a lost range readable again.
-            .or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?
+            .or_else(|error| if error.is_unreadable() { Ok(None) } else { Err(error) })?
     {
         add_all(file, local, |cf, key, value| {
             match value {

@@ -89,7 +89,7 @@ impl Shared {
     fn on_maintenance_error(&self, error: EngineError) -> Result<CompactionOutcome> {
         self.background.wake_compactions();
         // No write waits for this work, so an engine that cannot quarantine the damage goes on.
-        if error.is_damage() && self.check_poison().is_ok() {
+        if error.is_unreadable() && self.check_poison().is_ok() {
             self.store.reports.on_error(&error);
             return Ok(CompactionOutcome::Blocked);
         }

@@ -88,9 +88,9 @@ impl Shared {
             Ok(Some(Bytes::copy_from_slice(cursor.key())))
         };
         let stopped_at = read().or_else(|error| {
-            // The repair reads the rest of the table.
+            // The repair reads the rest of the table, or else the next round.
             self.store.reports.on_error(&error);
-            if error.is_damage() { Ok(None) } else { Err(error) }
+            if error.is_unreadable() { Ok(None) } else { Err(error) }
         })?;
         self.scrubbed_bytes.fetch_add((before - *credit) as u64, Ordering::Relaxed);
         at.key = stopped_at.unwrap_or_else(|| table.span.end.clone());

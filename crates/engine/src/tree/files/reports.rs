@@ -7,6 +7,7 @@ use kiva_base::IgnorePoison;
 
 use crate::EngineError;
 use crate::limits::{DEAD_STEPS_MAX, DEAD_STRETCHES_MAX};
+use crate::tree::error::is_device_error;
 use crate::tree::span::KeySpan;
 
 /// Reports of one tree.
@@ -22,6 +23,9 @@ struct State {
     damaged: BTreeSet<u64>,
     /// All so far. Reads of their lost keys report them again.
     ever_damaged: BTreeSet<u64>,
+    /// Files of which a read has failed, so that each is logged once.
+    ever_failed: BTreeSet<u64>,
+    is_salvage: bool,
     /// Spans of tables, with the steps that scans have taken over their dead entries.
     stretches: Vec<(KeySpan, u64)>,
     is_flush_wanted: bool,
@@ -31,13 +35,29 @@ struct State {
 }
 
 impl ReadReports {
+    /// Lets errors of the device count as damage. Only an operator can tell that they will stay.
+    pub(crate) fn begin_salvage(&self) {
+        self.state().is_salvage = true;
+    }
+
+    /// Returns true if the data behind an error is to be given up.
+    pub(crate) fn is_loss(&self, error: &EngineError) -> bool {
+        error.is_damage() || is_device_error(error) && self.state().is_salvage
+    }
+
     /// Records the file of an error, if it is a damaged table or blob file.
     pub(crate) fn on_error(&self, error: &EngineError) {
         let (EngineError::Damaged { path, .. } | EngineError::Io { path, .. }) = error else {
             return;
         };
         let id = path.file_name().and_then(|name| name.to_str()?.parse().ok());
-        let Some(id) = id.filter(|_| error.is_damage()) else { return };
+        let Some(id) = id.filter(|_| error.is_unreadable()) else { return };
+        if !self.is_loss(error) {
+            if self.state().ever_failed.insert(id) {
+                tracing::error!(%error, "the disk fails to read a file; it is kept, and tried again");
+            }
+            return;
+        }
         let mut state = self.state();
         if state.ever_damaged.insert(id) {
             tracing::error!(%error, "found a damaged file");

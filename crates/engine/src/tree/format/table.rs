@@ -186,7 +186,7 @@ impl Sstable {
     ) -> Result<bool> {
         match reader.bytes(&self.file, filter) {
             Ok(filter) => Ok(bloom::may_contain(&filter, hash)),
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_unreadable() => {
                 self.file.guard.store.reports.on_error(&error);
                 Ok(true)
             }

@@ -92,6 +92,28 @@ fn any_flipped_bit_gives_no_wrong_value_and_heals_with_the_replaced_range() {
 }
 
 #[test]
+fn a_file_that_fails_to_read_stays_and_is_served_again() {
+    let tree = SteppedTree::open(two_generations(quarantining()).close(), quarantining());
+    let files = tree.engine.client_files();
+    // A link to itself cannot be opened.
+    for file in &files {
+        fs::rename(file, file.with_extension("away")).expect("renames");
+        std::os::unix::fs::symlink(file, file).expect("links");
+    }
+    assert!(try_get(&tree, 10).is_err());
+    assert!(tree.engine.compact_range(Cf::Default, &KeyRange::ALL).is_err());
+    tree.step(TreeStep::Maintain(EngineLoad::Busy, 8 * DAY));
+    tree.settle();
+    assert_eq!((tree.engine.health(), tree.engine.lost_ranges()), (Health::Good, vec![]));
+
+    for file in &files {
+        fs::rename(file.with_extension("away"), file).expect("renames");
+    }
+    tree.engine.compact().expect("compacts");
+    assert_eq!(unreadable(&tree), [0; 0]);
+}
+
+#[test]
 fn a_lost_key_can_be_written_again_and_a_lost_range_deleted() {
     let tree = two_generations(quarantining());
     tree.engine.compact().expect("compacts");

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{ScanState, Sstable};
-use crate::Order;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::block::{Block, ValueKind};
 use crate::tree::format::encoding::ByteReader;
 use crate::tree::format::legacy::{LegacyCursor, LegacyTable};
 use crate::tree::span::KeySpan;
+use crate::{EngineError, Order};
 
 /// Walk through the blocks of one table, on the disk and not in the cache.
 struct Verifier<'a> {
@@ -84,17 +84,20 @@ impl Verifier<'_> {
         let mut unread = self.table.span.clone();
         let Err(error) = read_legacy(legacy, &mut unread, Order::Forward) else { return Ok(()) };
         // It fails in the same place at the latest.
-        let _ = read_legacy(legacy, &mut unread, Order::Reverse);
+        let from_end = read_legacy(legacy, &mut unread, Order::Reverse);
+        // A read that may succeed later must not widen the loss.
+        let error = from_end.err().filter(EngineError::is_read_failure).unwrap_or(error);
         self.accept::<()>(Err(error), &unread).map(drop)
     }
 
     /// Returns the result of a read; `None` if it has met damage, which costs the span.
     fn accept<T>(&mut self, read: Result<T>, span: &KeySpan) -> Result<Option<T>> {
+        let reports = &self.table.file.guard.store.reports;
         let error = match read {
-            Err(error) if error.is_damage() => error,
+            Err(error) if reports.is_loss(&error) => error,
             other => return other.map(Some),
         };
-        self.table.file.guard.store.reports.on_error(&error);
+        reports.on_error(&error);
         if !span.is_empty() {
             let neighbour = self.unreadable.pop_if(|last| last.end == span.start);
             self.unreadable.push(neighbour.into_iter().fold(span.clone(), KeySpan::union));
