@@ -385,6 +385,31 @@ async fn async_commit_and_1pc_timestamps_agree_with_reads() {
     assert_no_locks_stay(&client).await;
 }
 
+/// A key that is inserted and deleted becomes `CheckNotExists`. The client cannot fall back to two
+/// phases, and takes its first key as the primary, even such a one.
+#[tokio::test]
+async fn an_async_commit_that_inserts_and_deletes_a_key_is_kept() {
+    let cluster = Cluster::start(ApiVersion::V1);
+    cluster.split(key(10));
+    let client = cluster.txn().await;
+    // The checked key is the first and the last, in the same region and in another one.
+    for (checked, written) in [(0, 1), (3, 2), (4, 14), (15, 5)] {
+        let mut txn = client.begin_with_options(patient().use_async_commit()).await.unwrap();
+        for number in BTreeSet::from([checked, written]) {
+            if number == checked {
+                txn.insert(key(number), value(number)).await.unwrap();
+                txn.delete(key(number)).await.unwrap();
+            } else {
+                txn.put(key(number), value(number)).await.unwrap();
+            }
+        }
+        txn.commit().await.unwrap();
+        assert_eq!(latest(&client, key(written)).await, Some(value(written)), "key {written}");
+        assert_eq!(latest(&client, key(checked)).await, None, "key {checked}");
+    }
+    assert_no_locks_stay(&client).await;
+}
+
 /// Raw and transactional keys are separate, including long values, and deletions of one client do
 /// not affect the other.
 async fn raw_and_transactional_keys_are_separate(cluster: &Cluster) {

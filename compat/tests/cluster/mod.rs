@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test target uses its part")]
 
+use std::process::Command;
 use std::time::Duration;
 
 pub use kiva_compat::{ApiVersion, Playground};
@@ -58,6 +59,15 @@ impl Cluster {
     /// Connects a new transactional client.
     pub async fn txn(&self) -> TransactionClient {
         connect(self.schedulers(), self.config()).await
+    }
+
+    /// Starts a new region at a transactional key without a keyspace.
+    pub fn split(&self, key: Key) {
+        let key = String::from_utf8(key.into()).expect("the key is text");
+        let mut ctl = Command::new(std::env::var_os("KIVA_BIN").expect("the cluster has started"));
+        ctl.args(["ctl", "--timeout", "60", "--schedulers", &self.schedulers().join(",")]);
+        ctl.args(["region", "split", &key, "--mode", "txn"]);
+        kiva_launcher::output(&mut ctl).expect("the region splits");
     }
 
     /// Kills and restarts the cluster, as a power failure would; all clients must reconnect.
