@@ -16,8 +16,12 @@ class Fork(Case):
         self.assertEqual(child.exitcode, 0)
 
     def test_a_child_connects_anew_and_the_parent_keeps_its_connection(self) -> None:
+        def use_and_close() -> None:
+            with self.client:
+                self.client.timestamp()
+
         self.client.timestamp()
-        self.in_child(lambda: (self.client.timestamp(), self.client.close()))
+        self.in_child(use_and_close)
         self.client.timestamp()
         self.assertEqual(self.proxy.connections, 2)
 
