@@ -79,7 +79,7 @@ impl Shared {
     }
 
     /// Rewrites the live data of a segment and syncs it. Returns the bytes of rewritten entries, or
-    /// `None` if the regions change too fast.
+    /// `None` if the regions change too fast, or the disk fails to read.
     fn rewrite(&self, segment: &Segment) -> Result<Option<u64>, LogWriteError> {
         for _ in 0..ATTEMPTS {
             if let Some(bytes) = self.try_rewrite(segment)? {
@@ -118,7 +118,7 @@ impl Shared {
     }
 
     /// Rewrites the live data of one part of a segment; the last writes stay in `batch`. Returns
-    /// the bytes of rewritten entries, or `None` if the data changed meanwhile.
+    /// the bytes of rewritten entries, or `None` if the data changed meanwhile or cannot be read.
     fn rewrite_part(
         &self,
         part: &SegmentPart<'_>,
@@ -135,7 +135,7 @@ impl Shared {
             let mut slots = slots.as_slice();
             loop {
                 let (chunk, rest) = slots.split_at(batch_len(slots));
-                let moved = self.reread(region, chunk, part);
+                let Some(moved) = self.reread(region, chunk, part) else { return Ok(None) };
                 bytes += moved.iter().map(|moved| moved.body.len() as u64).sum::<u64>();
                 // Reading may have found new damage.
                 let damage = region.lock().ignore_poison().damage();
@@ -171,26 +171,23 @@ impl Shared {
         }
     }
 
-    /// Reads entries of one part. An entry that fails its checksum is marked as lost.
+    /// Reads entries of one part. An entry that fails its checksum is marked as lost. Returns
+    /// `None` after an I/O error, which proves no loss: the segment stays.
     fn reread(
         &self,
         region: &RegionHandle,
         slots: &[(Index, IndexSlot)],
         part: &SegmentPart<'_>,
-    ) -> Vec<RewrittenEntry> {
+    ) -> Option<Vec<RewrittenEntry>> {
         let read = |(index, slot): &(Index, IndexSlot)| {
-            let body = part.read(slot);
-            let body = body.filter(|body| verified_kind(slot, body).is_some());
-            let (slot, body) = match body {
-                Some(body) => (*slot, body),
-                None => {
-                    self.update_region(region, |region, delta| {
-                        region.mark_lost(*index, slot, delta)
-                    });
-                    (slot.lost(), Bytes::new())
-                }
+            let body = if slot.is_lost() { Bytes::new() } else { part.read(slot)? };
+            let (slot, body) = if verified_kind(slot, &body).is_some() {
+                (*slot, body)
+            } else {
+                self.update_region(region, |region, delta| region.mark_lost(*index, slot, delta));
+                (slot.lost(), Bytes::new())
             };
-            RewrittenEntry { index: *index, slot: slot.run_slot(), body }
+            Some(RewrittenEntry { index: *index, slot: slot.run_slot(), body })
         };
         slots.iter().map(read).collect()
     }

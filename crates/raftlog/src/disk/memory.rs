@@ -78,6 +78,7 @@ struct State {
     crash_at: Option<u64>,
     crashed: bool,
     is_cache_cold: bool,
+    is_unreadable: bool,
     counters: DiskCounters,
     read_size_max: usize,
     /// Called after the next sync has failed, before the error is returned.
@@ -181,6 +182,11 @@ impl MemoryDisk {
     /// failed operations have no effect.
     pub fn fail_next(&self, operation: DiskOperation) {
         self.lock().failing.insert(operation);
+    }
+
+    /// Makes all reads fail, or work again.
+    pub fn set_unreadable(&self, is_unreadable: bool) {
+        self.lock().is_unreadable = is_unreadable;
     }
 
     /// Calls `call` once, after the next sync has failed and before the error is returned.
@@ -324,6 +330,8 @@ impl State {
                 return InjectedFault::Crash;
             }
             self.operations += 1;
+        } else if self.is_unreadable {
+            return InjectedFault::Error;
         }
         if self.failing.remove(&operation) { InjectedFault::Error } else { InjectedFault::None }
     }

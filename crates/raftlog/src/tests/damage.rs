@@ -365,6 +365,24 @@ fn a_transient_read_error_is_not_damage() {
 }
 
 #[test]
+fn gc_keeps_a_segment_for_as_long_as_it_cannot_be_read() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    append(&log, 1, &entries(1, 1..2, 100));
+    for index in 1..20 {
+        append(&log, 2, &entries(1, index..index + 1, 1500));
+    }
+    log.compact(region(2), Index(19));
+    disk.set_unreadable(true);
+    collect_all(&log);
+    disk.set_unreadable(false);
+    collect_all(&log);
+    let kept = log.region(region(1)).entries(Index(1), Index(2), usize::MAX);
+    assert_eq!(kept, Ok(entries(1, 1..2, 100)));
+    assert!(log.status().segments_dropped > 0);
+}
+
+#[test]
 fn garbage_opens_or_is_rejected() {
     let disk = segments();
     let mut draw = draws(11);
