@@ -450,7 +450,10 @@ impl ApplyDelegate {
         if let merge::MergeStep::Commit { source, .. } = step {
             // All replicas have confirmed that they have the source. Continuing without it would
             // lose data.
-            let here = meta::load_region(&*out.engine.snapshot(), source.id).ok().flatten();
+            let here = match meta::load_region(&*out.engine.snapshot(), source.id) {
+                Err(meta::MetaError::Engine(error)) => return Err(error),
+                loaded => loaded.ok().flatten(),
+            };
             if here.is_none_or(|here| here.region.epoch != source.epoch) {
                 return Err(EngineError::Malformed(
                     "a committed merge whose source is not on this store",

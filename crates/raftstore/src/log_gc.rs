@@ -27,6 +27,16 @@ pub enum LogGcError {
     Log(#[from] LogWriteError),
 }
 
+impl LogGcError {
+    /// Returns true if the disk has failed a read, so that a later attempt may succeed.
+    pub(crate) fn is_read_failure(&self) -> bool {
+        match self {
+            Self::Engine(error) | Self::Meta(MetaError::Engine(error)) => error.is_read_failure(),
+            Self::Meta(_) | Self::Log(_) => false,
+        }
+    }
+}
+
 /// Flushes the engine, then compacts the log up to the truncation points read before. Slow: must
 /// run on a background thread. Calls `pause` to pace the deletion of many segments.
 pub fn flush_and_compact(

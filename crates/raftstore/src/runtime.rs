@@ -604,7 +604,10 @@ fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
         let is_idle = now == previous || is_over;
         let done =
             if is_idle { done.and_then(|()| Ok(log.mark_durable().map(drop)?)) } else { done };
-        if let Err(error) = done {
+        // The engine has logged a failed read, and the log only stays longer.
+        if let Err(error) = done
+            && !error.is_read_failure()
+        {
             tracing::error!(%error, "flush failed; shutting down");
             return ThreadEnd::Failed;
         }
