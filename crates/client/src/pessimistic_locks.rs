@@ -64,8 +64,20 @@ pub(crate) struct PessimisticLocks {
 /// State of a key when the transaction first locked it.
 struct HeldLock {
     value: Option<Bytes>,
-    /// Timestamp of that value. `None` if the key was written before, by what the snapshot showed.
-    locked_at: Option<Timestamp>,
+    /// Timestamp of that value.
+    locked_at: Timestamp,
+    basis: WriteBasis,
+}
+
+/// Value on which the write of a locked key rests, and which must not have changed at the commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteBasis {
+    /// That of the snapshot: the key was written before its lock.
+    Snapshot,
+    /// That of the snapshot so far: a call that fails or is cancelled shows its caller no value.
+    Undelivered,
+    /// That of the lock.
+    Lock,
 }
 
 /// Next step after a refused lock request for a single key.
@@ -105,8 +117,29 @@ impl PessimisticLocks {
     }
 
     /// Returns the timestamp of the lock on which the write of a key rests, if any.
-    pub(crate) fn locked_at(&self, key: &Key) -> Option<Timestamp> {
-        self.held.get(key)?.locked_at
+    pub(crate) fn locked_at(&self, key: &Key, change: &MutationOp) -> Option<Timestamp> {
+        let lock = self.held.get(key)?;
+        let is_unwritten = lock.basis == WriteBasis::Undelivered && *change == MutationOp::Lock;
+        (lock.basis == WriteBasis::Lock || is_unwritten).then_some(lock.locked_at)
+    }
+
+    /// Notes that the caller gets the values of these locks, unless its own writes hide them.
+    pub(crate) fn on_delivered(&mut self, keys: &[Key], writes: &BTreeMap<Key, MutationOp>) {
+        for key in keys.iter().filter(|key| writes.get(key) == Some(&MutationOp::Lock)) {
+            self.decide_basis(key, WriteBasis::Lock);
+        }
+    }
+
+    /// Notes that the caller relies on what it has seen of a key so far.
+    pub(crate) fn on_relied(&mut self, key: &Key) {
+        self.decide_basis(key, WriteBasis::Snapshot);
+    }
+
+    fn decide_basis(&mut self, key: &Key, basis: WriteBasis) {
+        if let Some(lock) = self.held.get_mut(key).filter(|it| it.basis == WriteBasis::Undelivered)
+        {
+            lock.basis = basis;
+        }
     }
 
     /// Returns the deadlock that has ended a request for a lock, if any.
@@ -225,10 +258,12 @@ impl PessimisticLocks {
         }
         self.for_update_ts = self.for_update_ts.max(locked.conflict_ts);
         self.maybe_locked.remove(&key);
-        let locked_at = (!writes.contains_key(&key)).then_some(self.for_update_ts);
+        let locked_at = self.for_update_ts;
+        let basis =
+            if writes.contains_key(&key) { WriteBasis::Snapshot } else { WriteBasis::Undelivered };
         writes.entry(key.clone()).or_insert(MutationOp::Lock);
         // The transaction has read the first value, even if it has lost that lock since.
-        self.held.entry(key).or_insert(HeldLock { value: locked.value, locked_at });
+        self.held.entry(key).or_insert(HeldLock { value: locked.value, locked_at, basis });
     }
 
     /// Handles the error of a lock request for a single key: resolves the lock or updates the

@@ -204,7 +204,11 @@ impl Transaction {
     /// Makes the commit fail if another transaction writes `key` meanwhile. The value stays. No
     /// effect on keys written by this transaction.
     pub fn lock(&mut self, key: impl Into<Key>) {
-        self.writes.entry(key.into()).or_insert(MutationOp::Lock);
+        let key = key.into();
+        if let Some(locks) = &mut self.locks {
+            locks.on_relied(&key);
+        }
+        self.writes.entry(key).or_insert(MutationOp::Lock);
     }
 
     /// Adds to the number that `key` has at the commit; an absent key counts as zero.
@@ -277,8 +281,8 @@ impl Transaction {
         (self.isolation == IsolationLevel::Serializable).then_some(&self.reads)
     }
 
-    /// Subjects those of these keys with atomic operations to the conflict check that were read from
-    /// the snapshot: the operation may rest on what was read.
+    /// Adds keys with atomic operations to the conflict check if they were read from the snapshot:
+    /// the operation may rest on what was read.
     fn check_if_read(&mut self, keys: BTreeSet<Key>) {
         if !keys.is_empty() {
             for key in self.reads.update(|reads| reads.among(keys)) {

@@ -107,8 +107,9 @@ impl Transaction {
     ) -> Result<Option<Committed>, CommitError> {
         // Keys that are locked but not written need no commit, except as the proof that values
         // from different moments were all current at once.
-        let is_mere_lock =
-            |(key, change): (_, &_)| *change == MutationOp::Lock && self.locked_at(key).is_some();
+        let is_mere_lock = |(key, change): (_, &_)| {
+            *change == MutationOp::Lock && self.locked_at(key, change).is_some()
+        };
         if self.writes.is_empty() || (reads.is_none() && self.writes.iter().all(is_mere_lock)) {
             return Ok(None);
         }
@@ -140,15 +141,15 @@ impl Transaction {
         Committer { modes: self.modes, fresh_ts: self.fresh_ts, ..committer }
     }
 
-    fn locked_at(&self, key: &Key) -> Option<Timestamp> {
-        self.locks.as_ref()?.locked_at(key)
+    fn locked_at(&self, key: &Key, change: &MutationOp) -> Option<Timestamp> {
+        self.locks.as_ref()?.locked_at(key, change)
     }
 
     fn pending_writes(&self) -> Vec<PendingWrite> {
         let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
             key: self.snapshot.core().txn.wire(key),
             change: change.clone(),
-            locked_at: self.locked_at(key),
+            locked_at: self.locked_at(key, change),
         };
         self.writes.iter().map(mutation).collect()
     }

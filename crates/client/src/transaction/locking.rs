@@ -70,11 +70,16 @@ impl Transaction {
         self.check_if_read(self.atomics.keys_in(&range).cloned().collect());
         let mut scan = LockingScan { rest: range, limit, wait, timeout, asks_store: true };
         let mut pairs = Vec::new();
+        let mut locked = Vec::new();
         while scan.limit > 0 && !scan.rest.is_empty() {
             let (locks, writes) = self.locks_and_writes();
             let keys = locks.lock_next(&mut scan, writes).await?;
+            locked.extend_from_slice(&keys);
             pairs.extend(self.locked_pairs(keys)?);
             scan.limit = limit.saturating_sub(pairs.len());
+        }
+        if let Some(locks) = &mut self.locks {
+            locks.on_delivered(&locked, &self.writes);
         }
         Ok(pairs)
     }
@@ -87,7 +92,9 @@ impl Transaction {
         let timeout = self.snapshot.timeout();
         self.check_if_read(keys.iter().filter(|key| self.atomics.contains(key)).cloned().collect());
         let (locks, writes) = self.locks_and_writes();
-        locks.lock(keys, wait, writes, timeout).await
+        locks.lock(keys, wait, writes, timeout).await?;
+        locks.on_delivered(keys, writes);
+        Ok(())
     }
 
     /// Returns true if the transaction has a pessimistic lock on the key.

@@ -265,3 +265,18 @@ fn a_key_that_was_written_before_its_lock_is_checked_against_the_snapshot() {
         }
     }
 }
+
+#[test]
+fn a_lock_excuses_a_newer_write_only_once_a_call_has_returned_its_value() {
+    for has_seen_it in [false, true] {
+        let (world, client, _holder) = contended();
+        let mut txn = world.run(client.begin()).unwrap();
+        world.run(commit_puts(&client, &["a"], "150")).unwrap();
+        world.run(txn.batch_get_for_update_with(keys(&["a", "b"]), NoWait)).unwrap_err();
+        if has_seen_it {
+            assert_eq!(world.run(txn.get_for_update("a")).unwrap().unwrap(), "150");
+        }
+        txn.put("a", "90");
+        assert_eq!(world.run(txn.commit()).is_ok(), has_seen_it);
+    }
+}
