@@ -1,7 +1,8 @@
 //! Start of `kiva etcd` on a directory with etcd's folder `member`, which is only ever read.
 //!
 //! The file `origin` identifies the database of etcd that was there when Kiva's data was created,
-//! and `origin-cluster` has its place in etcd's cluster.
+//! and `origin-cluster` has its place in etcd's cluster. `passed-over` identifies one that was not
+//! imported, because of `--restore-from`.
 //!
 //! | Kiva's data | `member` | start |
 //! |---|---|---|
@@ -11,7 +12,7 @@
 //! | present | changed otherwise | is refused: either may have the newer data |
 //! | from `--restore-from`, or with that flag | changed in any way | is refused |
 
-use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -25,7 +26,6 @@ const DATABASE: &str = "member/snap/db";
 const OWN_WAL: &str = "member/wal";
 const ORIGIN: &str = "origin";
 const ORIGIN_CLUSTER: &str = "origin-cluster";
-/// Start of `origin` if the data has come from `--restore-from`.
 const PASSED_OVER: &str = "passed-over";
 
 /// Reasons why a member does not start on a directory.
@@ -186,25 +186,25 @@ fn is_passed_over(
     scope: ImportScope,
 ) -> Result<bool, TakeoverError> {
     let database = fs::metadata(directory.join(DATABASE)).ok();
-    let (size, written) = database.map(|it| (it.len(), modified(&it))).unwrap_or_default();
-    let identity = format!("{PASSED_OVER} {size} {}.{}", written.0, written.1);
-    if !has_cluster(directory) {
-        if scope == ImportScope::Nothing {
-            save(directory, ORIGIN, identity.as_bytes())?;
+    let (size, written) = database.map(|it| (it.len(), it.mtime())).unwrap_or_default();
+    let identity = format!("{size} {written}");
+    if has_cluster(directory) {
+        let recorded = fs::read_to_string(directory.join(PASSED_OVER)).ok();
+        if recorded.as_ref() == Some(&identity) {
+            return Ok(true);
         }
-        return Ok(scope == ImportScope::Nothing);
+        if origin.is_some() {
+            return Ok(false);
+        }
+        // Releases up to 0.4 have recorded nothing, so the age of the folder has to tell.
+        if recorded.is_some() || written > fs::metadata(directory.join(ETCD_FOLDER))?.mtime() {
+            return Err(TakeoverError::Ambiguous);
+        }
+    } else if scope != ImportScope::Nothing {
+        return Ok(false);
     }
-    let is_unchanged = match origin {
-        Some(origin) if !origin.starts_with(PASSED_OVER) => return Ok(false),
-        Some(origin) => origin == identity,
-        // Releases up to 0.4 have recorded nothing.
-        None => written <= modified(&fs::metadata(directory.join(ETCD_FOLDER))?),
-    };
-    if is_unchanged { Ok(true) } else { Err(TakeoverError::Ambiguous) }
-}
-
-fn modified(metadata: &Metadata) -> (i64, i64) {
-    (metadata.mtime(), metadata.mtime_nsec())
+    save(directory, PASSED_OVER, identity.as_bytes())?;
+    Ok(true)
 }
 
 /// Reads etcd's log; `None` if it has no files.
@@ -264,8 +264,12 @@ fn move_aside(directory: &Path, target: &Path) -> Result<(), TakeoverError> {
 
 /// Removes what an earlier import has recorded about etcd's cluster.
 fn forget_cluster(directory: &Path) -> io::Result<()> {
-    let path = directory.join(ORIGIN_CLUSTER);
-    if path.try_exists()? { fs::remove_file(path) } else { Ok(()) }
+    for path in [ORIGIN_CLUSTER, PASSED_OVER].map(|name| directory.join(name)) {
+        if path.try_exists()? {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 fn save(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {

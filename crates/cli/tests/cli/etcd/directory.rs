@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crc::{CRC_32_ISCSI, Crc};
 use prost::encoding::{bytes, uint64};
@@ -164,6 +165,9 @@ async fn a_folder_that_is_restored_after_an_import_by_flag_is_not_ignored() {
 
     fs::write(&database, &empty[..empty.len() - 32]).unwrap();
     fs::write(folder.join("wal").join(WAL_FILE), log(&members, 0, 1, 0)).unwrap();
+    let restored = fs::File::open(&database).unwrap();
+    let later = restored.metadata().unwrap().modified().unwrap() + Duration::from_secs(60);
+    restored.set_modified(later).unwrap();
     let assert_refused = |command: &str| {
         let refused = kiva(&Vec::from_iter(command.split_whitespace()));
         assert!(refused.code == Some(1) && refused.stderr.contains("`member`"), "{refused:?}");
@@ -171,6 +175,6 @@ async fn a_folder_that_is_restored_after_an_import_by_flag_is_not_ignored() {
     assert_refused(&plain);
     assert_refused(&with_flag);
     // Release 0.4 has recorded nothing about the folder.
-    fs::remove_file(folder.with_file_name("origin")).unwrap();
+    fs::remove_file(folder.with_file_name("passed-over")).unwrap();
     assert_refused(&plain);
 }
