@@ -103,11 +103,17 @@ export class State {
 
   /** Returns the keys whose atomic operations may rest on what was read of them. */
   #readAtomicKeys() {
-    const covered = [...this.scans.values()];
-    const reads = [...this.writes]
+    const ranges = [...this.scans.values()].sort((a, b) => (a.start < b.start ? 1 : -1));
+    const atomic = [...this.writes]
       .filter(([, own]) => own[0]?.op !== "put" && own[0]?.op !== "delete")
-      .filter(([key]) => this.readKeys.has(key) || covered.some((keys) => contains(keys, key)))
-      .map(([key]) => ({ key: encode(key) }));
+      .map(([key]) => key);
+    const reads = [];
+    let range = ranges.pop();
+    for (const key of atomic.sort()) {
+      while (range?.end && range.end <= key) range = ranges.pop();
+      const isRead = this.readKeys.has(key) || (range && contains(range, key));
+      if (isRead) reads.push({ key: encode(key) });
+    }
     return { reads };
   }
 }

@@ -4,7 +4,7 @@ import contextlib
 import operator
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Literal, NamedTuple, TypeAlias, get_args
 
 from ._calls import Backoff, Data, Fields, Range, Servers, Steps, decode, encode, to_bytes
@@ -135,13 +135,7 @@ class State:
             reads += [keys.encode() for keys in covered]
             scanned = [scan.range.encode() for scan in self.scans if scan.covered]
         else:
-            # An atomic operation may rest on what was read of its key.
-            atomic = (key for key, own in self.writes.items() if own[0].op not in ("put", "delete"))
-            reads = [
-                {"key": encode(key)}
-                for key in atomic
-                if key in self.read_keys or any(keys.has(key) for keys in covered)
-            ]
+            reads = [{"key": encode(key)} for key in self._read_atomic_keys(covered)]
             scanned = []
         return {
             "start_ts": self.start_ts,
@@ -149,6 +143,16 @@ class State:
             "reads": reads or None,
             "scanned": scanned or None,
         }
+
+    def _read_atomic_keys(self, covered: list[Range]) -> Iterator[bytes]:
+        """Yields the keys whose atomic operations may rest on what was read of them."""
+        ranges = sorted(covered, key=lambda keys: keys.start, reverse=True)
+        atomic = (key for key, own in self.writes.items() if own[0].op not in ("put", "delete"))
+        for key in sorted(atomic):
+            while ranges and ranges[-1].end and ranges[-1].end <= key:
+                ranges.pop()
+            if key in self.read_keys or (ranges and ranges[-1].has(key)):
+                yield key
 
 
 def _decode_pairs(answer: Fields) -> dict[bytes, bytes]:
