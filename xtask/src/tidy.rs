@@ -17,6 +17,7 @@
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
+//! | [`witnesses`] | every seeded bug names a test that finds it |
 
 mod absences;
 mod bindings;
@@ -30,6 +31,7 @@ mod modules;
 mod reach;
 mod repo;
 mod source;
+mod witnesses;
 
 use std::fmt;
 use std::path::Path;
@@ -64,7 +66,7 @@ impl fmt::Display for Finding {
 /// A rule: returns its findings in a repository.
 type Rule = fn(&Repo) -> Vec<Finding>;
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 10] = [
     layers::check,
     modules::check,
     manifests::check,
@@ -74,6 +76,7 @@ const RULES: [Rule; 9] = [
     reach::check,
     documents::check,
     commands::check,
+    witnesses::check,
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
@@ -81,7 +84,7 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     let repo = Repo::load(root)?;
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(&repo)).collect();
     findings.extend(commands::check_locks(root, &repo)?);
-    findings.extend(features::check(root)?);
+    findings.extend(features::check(root, &repo)?);
     findings.sort();
     for finding in &findings {
         println!("{finding}");

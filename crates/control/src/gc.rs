@@ -179,7 +179,56 @@ impl GcIdleCheck {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use kiva_base::ClusterId;
+    use kiva_engine::memory::MemoryEngine;
+    use kiva_testkit::client_world::World;
+
     use super::*;
+
+    /// Stores that allow any safe point.
+    struct Stores(Client);
+
+    #[async_trait]
+    impl GcPort for Stores {
+        async fn safe_point_max(&self, _: &Scheduler) -> Result<Timestamp, GcError> {
+            Ok(Timestamp::MAX)
+        }
+
+        async fn connect(&self, _: ApiVersion, _: Duration) -> Result<Client, GcError> {
+            Ok(self.0.clone())
+        }
+    }
+
+    /// The record that tells a lock's outcome may be collected below the safe point.
+    #[test]
+    fn no_lock_stays_below_the_safe_point() {
+        let world = World::txn(&["m"]);
+        let clock = Arc::new(world.stores().clock(1).clone());
+        let options = kiva_scheduler::Options {
+            cluster_id_if_new: ClusterId::new(1).unwrap(),
+            settings: Default::default(),
+            flaws: Default::default(),
+        };
+        let engine = Arc::new(MemoryEngine::new());
+        let scheduler = Scheduler::open_single(engine, clock.clone(), options).unwrap();
+        let stores = Stores(world.client());
+        let mut txn = world.run(stores.0.begin()).unwrap();
+        txn.put("a", "1");
+        txn.put("z", "1");
+        let commit_ts = world.run(txn.commit_primary()).unwrap().unwrap().commit_ts;
+        world.advance_clock(Duration::from_secs(600));
+        assert_eq!(world.locks(), ["z"]);
+
+        let mut idle = GcIdleCheck::default();
+        let life = Duration::from_secs(1);
+        world
+            .run(advance_safe_point(&scheduler, &stores, &*clock, &mut None, &mut idle, life))
+            .unwrap();
+        assert!(world.run(scheduler.safe_point()).unwrap() > commit_ts);
+        assert_eq!(world.locks(), [""; 0]);
+    }
 
     #[test]
     fn only_the_first_failure_in_a_row_is_reported() {
@@ -198,5 +247,9 @@ mod tests {
         assert!(is_over(1_001, 0, 1_101));
         assert!(!is_over(1_001, 1_200, 1_300), "there is a new write");
         assert!(is_over(1_201, 1_200, 1_400));
+    }
+
+    kiva_testkit::witnesses! {
+        TxnFlaw::SafePointIgnoresLocks => no_lock_stays_below_the_safe_point,
     }
 }

@@ -239,4 +239,9 @@ mod tests {
         let write_guard = in_flight.begin(vec![key("a")], Timestamp(10), &max_ts);
         assert_eq!(write_guard.min_commit_ts(), Timestamp(11));
     }
+
+    kiva_testkit::witnesses! {
+        TxnFlaw::ReadMissesEqualCommitTs =>
+            a_read_waits_for_in_flight_writes_below_its_timestamp_only,
+    }
 }

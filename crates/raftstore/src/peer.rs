@@ -154,7 +154,7 @@ struct HotState {
 }
 
 // Every further cache line costs each write a miss: fields that few writes need belong elsewhere.
-#[cfg(not(feature = "seeded-bugs"))]
+#[cfg(not(debug_assertions))]
 const _: () = {
     const CACHE_LINE: usize = 64;
     let hot = std::mem::offset_of!(PeerFsm, node) - std::mem::offset_of!(PeerFsm, region);

@@ -12,6 +12,7 @@ use kiva_engine::Size;
 use kiva_raftlog::Tombstone;
 
 use crate::command::PeerChange;
+use crate::flaw::{StoreFlaw, StoreFlaws};
 use crate::meta::RegionRecord;
 use crate::split::NewRegionIds;
 
@@ -104,8 +105,9 @@ pub enum PlacementCommand {
 impl PlacementCommand {
     /// Returns the command for a stale peer whose region the scheduler has as `known`. It has no
     /// effect if the peer is newer than that.
-    pub fn for_known_region(known: &Region, peer: Peer) -> Option<Self> {
-        let is_removed = known.peers.iter().all(|listed| listed.id != peer.id);
+    pub fn for_known_region(known: &Region, peer: Peer, flaws: StoreFlaws) -> Option<Self> {
+        let is_removed = known.peers.iter().all(|listed| listed.id != peer.id)
+            || flaws.has(StoreFlaw::LaggingPeerRemoved);
         is_removed.then_some(Self::PeerRemoved { region: known.id, peer, epoch: known.epoch })
     }
 

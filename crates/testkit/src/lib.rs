@@ -10,6 +10,7 @@
 //! | [`check`] | consistency checkers: linearizability and snapshot isolation |
 //! | `placement` | simulation of the scheduler's policies on stores modelled as numbers |
 //! | [`workload`] | client workloads, each with an invariant to verify |
+//! | [`witness`], `seeded_bug` | seeded bugs in ordinary tests, and in the simulator |
 //!
 //! The modules without a link need a feature of this crate.
 
@@ -20,9 +21,12 @@ pub mod engine;
 #[cfg(feature = "placement")]
 pub mod placement;
 pub mod script;
+#[cfg(feature = "cluster")]
+pub mod seeded_bug;
 pub mod sim;
 #[cfg(feature = "stepped")]
 pub mod stepped;
 #[cfg(feature = "cluster")]
 mod store_service;
+pub mod witness;
 pub mod workload;

@@ -24,7 +24,6 @@ mod snapshots;
 mod store;
 mod threaded;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +34,6 @@ use futures_util::FutureExt;
 use kiva_base::{Clock, Moment, Region, StoreId};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::{ApiVersion, Executor};
-use kiva_raftstore::flaw::StoreFlaws;
 use kiva_raftstore::log_gc;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::Outbox;
@@ -62,19 +60,6 @@ const ROUNDS_MAX: usize = 10_000;
 /// Polls of a future, each after the stores have become idle: a command waits for them several
 /// times, as for a read index and then for its write.
 const POLLS_MAX: usize = 4;
-
-thread_local! {
-    /// Seeded bugs of all test clusters in this thread.
-    static FLAWS: Cell<StoreFlaws> = const { Cell::new(StoreFlaws::NONE) };
-}
-
-/// Returns true if a test fails when the stores of its clusters have these bugs.
-pub fn detects(flaws: StoreFlaws, test: fn()) -> bool {
-    FLAWS.set(flaws);
-    let outcome = std::panic::catch_unwind(test);
-    FLAWS.set(StoreFlaws::NONE);
-    outcome.is_err()
-}
 
 /// Stores and the messages between them. Stores are known by their ids as plain numbers.
 ///
@@ -167,7 +152,7 @@ impl TestCluster {
             clocks: BTreeMap::new(),
             api: ApiVersion::V1,
             kv_options: kiva_kv::Options::new(options.seed),
-            options: Options { flaws: FLAWS.get(), ..options },
+            options: Options { flaws: crate::witness::active(), ..options },
             segment_size: 64 * 1024,
             observer: None,
             wrap_engine: Box::new(|engine| engine),

@@ -325,8 +325,8 @@ fn the_same_transactions_have_write_skew_without_the_option() {
     let failure = (0..20).find_map(|seed| {
         let clients = Lists::serializable(IsolationLevel::Snapshot);
         let trace = EventTrace::default();
-        simulate_clients(seed, WorkloadKind::Serializable, &clients, FAULT_TIME, &trace, |_| {})
-            .err()
+        let faults = WorkloadKind::Serializable.fault_profile(seed, FAULT_TIME);
+        simulate_clients(seed, WorkloadKind::Serializable, &clients, &faults, &trace, |_| {}).err()
     });
     let failure = failure.expect("some seed fails").to_string();
     assert!(failure.contains("forbidden cycle"), "{failure}");
@@ -344,7 +344,8 @@ fn every_rival_commits_in_time_and_exactly_once() {
 fn a_slow_report_starves_if_it_only_backs_off() {
     let clients = Rivals::new(Contention::SlowReport, Retries::Backoff);
     let trace = EventTrace::disabled();
-    let run = simulate_clients(0, WorkloadKind::Rivals, &clients, Duration::ZERO, &trace, |_| {});
+    let faults = WorkloadKind::Rivals.fault_profile(0, Duration::ZERO);
+    let run = simulate_clients(0, WorkloadKind::Rivals, &clients, &faults, &trace, |_| {});
     let failure = run.expect_err("the report never commits").to_string();
     assert_eq!(failure.lines().next(), Some("clients starve, without a commit in 2s: c0"));
 }

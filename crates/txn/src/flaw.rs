@@ -1,142 +1,96 @@
 //! Seeded bugs, which show that the simulation finds violations of the transaction rules.
 //!
-//! Without the feature `seeded-bugs`, [`has`] is a constant `false` and the compiler removes the
-//! guarded code. The transaction rules are functions without options, so a bug is set per thread; a
-//! simulation runs on one thread.
+//! The transaction rules are functions without options, so a bug is set per thread; a simulation
+//! runs on one thread. See also [`kiva_base::flaw`].
 
-#[cfg(feature = "seeded-bugs")]
 use std::cell::Cell;
 
-/// Bug in the transaction rules or in the executor. Each variant breaks one rule.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum TxnFlaw {
-    /// A late prewrite succeeds although its transaction was rolled back.
-    PrewriteAfterRollback,
-    /// A prewrite ignores writes committed after its start.
-    PrewriteIgnoresConflict,
-    /// A read ignores locks that may commit below its timestamp.
-    ReadIgnoresLock,
-    /// A commit succeeds below `min_commit_ts`, under readers that ignored its lock.
-    CommitBelowMinCommitTs,
-    /// A status check pushes `min_commit_ts` without saving it.
-    PushedMinCommitTsNotSaved,
-    /// Check secondaries reports a missing lock without writing a rollback record.
-    CheckedSecondaryNotRolledBack,
-    /// An expired async commit is rolled back by its primary alone.
-    AsyncCommitExpiresOnPrimary,
-    /// A calculated commit timestamp is above the start timestamp only, not above max-ts.
-    CommitTsIgnoresMaxTs,
-    /// A repeated commit returns its own timestamp instead of the earlier one.
-    RepeatedCommitReturnsNewTs,
-    /// A pessimistic lock succeeds although a newer value was committed.
-    PessimisticLockIgnoresConflict,
-    /// A prewrite succeeds although its pessimistic lock is lost.
-    PrewriteIgnoresLostLock,
-    /// A read does not wait for in-flight commits at or below its timestamp.
-    ReadIgnoresInFlight,
-    /// A read waits for in-flight commits below its timestamp but not for one at exactly that
-    /// timestamp.
-    ReadMissesEqualCommitTs,
-    /// A read does not raise max-ts.
-    ReadKeepsMaxTs,
-    /// A new leader calculates commit timestamps before its max-ts covers the reads of the previous
-    /// leader.
-    CommitTsBeforeMaxTsSync,
-    /// Transactions below the GC watermark are served.
-    ReadBelowGcWatermark,
-    /// Garbage collection removes the version that is visible at the safe point if a newer one
-    /// exists above it.
-    GcDropsVisibleVersion,
-    /// The safe point moves past transactions that still hold locks.
-    SafePointIgnoresLocks,
-    /// A new leader takes its recent commits for all commits of the region.
-    FeedIgnoresElection,
-    /// A leader takes its recent commits for complete after it has evicted some.
-    FeedIgnoresEviction,
-    /// A store takes its part of a raw snapshot without a pause of its writes.
-    RawSnapshotWithoutPause,
-    /// The reads of a serializable 1PC count as valid despite locks.
-    ValidationIgnoresLocks,
-    /// They count as valid despite commits that are not applied yet.
-    ValidationIgnoresInFlight,
-    /// They are validated before the scheduler has reached the commit timestamp.
-    ValidationInTheFuture,
-    /// A store acknowledges a commit before the scheduler has reached its timestamp.
-    NoCommitWait,
-    /// A store accepts a timestamp that is far ahead of the scheduler's answer.
-    FutureTsAccepted,
-    /// A deletion of raw keys up to the end of a keyspace also empties the next keyspace.
-    DeletionEntersNextKeyspace,
-    /// A repeated atomic commit is applied again.
-    AtomicRepeatsCommit,
-    /// A late atomic commit succeeds although its transaction was settled as rolled back.
-    AtomicIgnoresRollback,
-    /// An atomic operation misses the earlier transactions of its batch.
-    AtomicIgnoresEarlierOfBatch,
-    /// Writers do not wait for reservations.
-    ReservationsIgnored,
-    /// A scan skips a range that was empty, although keys were committed there since.
-    ScanIgnoresRefilledRange,
+use kiva_base::flaw::SeededFlaws;
+
+kiva_base::seeded_flaws! {
+    /// Bug in the transaction rules or in the executor. Each variant breaks one rule.
+    pub enum TxnFlaw {
+        /// A late prewrite succeeds although its transaction was rolled back.
+        PrewriteAfterRollback,
+        /// A prewrite ignores writes committed after its start.
+        PrewriteIgnoresConflict,
+        /// A read ignores locks that may commit below its timestamp.
+        ReadIgnoresLock,
+        /// A commit succeeds below `min_commit_ts`, under readers that ignored its lock.
+        CommitBelowMinCommitTs,
+        /// A status check pushes `min_commit_ts` without saving it.
+        PushedMinCommitTsNotSaved,
+        /// Check secondaries reports a missing lock without writing a rollback record.
+        CheckedSecondaryNotRolledBack,
+        /// An expired async commit is rolled back by its primary alone.
+        AsyncCommitExpiresOnPrimary,
+        /// A calculated commit timestamp is above the start timestamp only, not above max-ts.
+        CommitTsIgnoresMaxTs,
+        /// A repeated commit returns its own timestamp instead of the earlier one.
+        RepeatedCommitReturnsNewTs,
+        /// A pessimistic lock succeeds although a newer value was committed.
+        PessimisticLockIgnoresConflict,
+        /// A prewrite succeeds although its pessimistic lock is lost.
+        PrewriteIgnoresLostLock,
+        /// A read does not wait for in-flight commits at or below its timestamp.
+        ReadIgnoresInFlight,
+        /// A read waits for in-flight commits below its timestamp but not for one at exactly that
+        /// timestamp.
+        ReadMissesEqualCommitTs,
+        /// A read does not raise max-ts.
+        ReadKeepsMaxTs,
+        /// A new leader calculates commit timestamps before its max-ts covers the reads of the
+        /// previous leader.
+        CommitTsBeforeMaxTsSync,
+        /// Transactions below the GC watermark are served.
+        ReadBelowGcWatermark,
+        /// Garbage collection removes the version that is visible at the safe point if a newer one
+        /// exists above it.
+        GcDropsVisibleVersion,
+        /// The safe point moves past transactions that still hold locks.
+        SafePointIgnoresLocks,
+        /// A new leader takes its recent commits for all commits of the region.
+        FeedIgnoresElection,
+        /// A leader takes its recent commits for complete after it has evicted some.
+        FeedIgnoresEviction,
+        /// A store takes its part of a raw snapshot without a pause of its writes.
+        RawSnapshotWithoutPause,
+        /// The reads of a serializable 1PC count as valid despite locks.
+        ValidationIgnoresLocks,
+        /// They count as valid despite commits that are not applied yet.
+        ValidationIgnoresInFlight,
+        /// They are validated before the scheduler has reached the commit timestamp.
+        ValidationInTheFuture,
+        /// A store acknowledges a commit before the scheduler has reached its timestamp.
+        NoCommitWait,
+        /// A store accepts a timestamp that is far ahead of the scheduler's answer.
+        FutureTsAccepted,
+        /// A deletion of raw keys up to the end of a keyspace also empties the next keyspace.
+        DeletionEntersNextKeyspace,
+        /// A repeated atomic commit is applied again.
+        AtomicRepeatsCommit,
+        /// A late atomic commit succeeds although its transaction was settled as rolled back.
+        AtomicIgnoresRollback,
+        /// An atomic operation misses the earlier transactions of its batch.
+        AtomicIgnoresEarlierOfBatch,
+        /// Writers do not wait for reservations.
+        ReservationsIgnored,
+        /// A scan skips a range that was empty, although keys were committed there since.
+        ScanIgnoresRefilledRange,
+    }
+}
+
+thread_local! {
+    static PLANTED: Cell<SeededFlaws<TxnFlaw>> = const { Cell::new(SeededFlaws::NONE) };
 }
 
 /// Returns true if this bug is set on the current thread.
-#[cfg(feature = "seeded-bugs")]
+#[inline]
 pub fn has(flaw: TxnFlaw) -> bool {
-    PLANTED.get() == Some(flaw)
+    cfg!(debug_assertions) && PLANTED.get().has(flaw)
 }
 
-/// Returns false.
-#[cfg(not(feature = "seeded-bugs"))]
-pub const fn has(_: TxnFlaw) -> bool {
-    false
-}
-
-#[cfg(feature = "seeded-bugs")]
-thread_local! {
-    static PLANTED: Cell<Option<TxnFlaw>> = const { Cell::new(None) };
-}
-
-/// Sets the bug of the current thread, or clears it.
-#[cfg(feature = "seeded-bugs")]
-pub fn plant(flaw: Option<TxnFlaw>) {
-    PLANTED.set(flaw);
-}
-
-#[cfg(feature = "seeded-bugs")]
-impl TxnFlaw {
-    /// Every bug.
-    pub const ALL: [Self; 32] = [
-        Self::PrewriteAfterRollback,
-        Self::PrewriteIgnoresConflict,
-        Self::ReadIgnoresLock,
-        Self::CommitBelowMinCommitTs,
-        Self::PushedMinCommitTsNotSaved,
-        Self::CheckedSecondaryNotRolledBack,
-        Self::AsyncCommitExpiresOnPrimary,
-        Self::CommitTsIgnoresMaxTs,
-        Self::RepeatedCommitReturnsNewTs,
-        Self::PessimisticLockIgnoresConflict,
-        Self::PrewriteIgnoresLostLock,
-        Self::ReadIgnoresInFlight,
-        Self::ReadMissesEqualCommitTs,
-        Self::ReadKeepsMaxTs,
-        Self::CommitTsBeforeMaxTsSync,
-        Self::ReadBelowGcWatermark,
-        Self::GcDropsVisibleVersion,
-        Self::SafePointIgnoresLocks,
-        Self::FeedIgnoresElection,
-        Self::FeedIgnoresEviction,
-        Self::RawSnapshotWithoutPause,
-        Self::ValidationIgnoresLocks,
-        Self::ValidationIgnoresInFlight,
-        Self::ValidationInTheFuture,
-        Self::NoCommitWait,
-        Self::FutureTsAccepted,
-        Self::DeletionEntersNextKeyspace,
-        Self::AtomicRepeatsCommit,
-        Self::AtomicIgnoresRollback,
-        Self::AtomicIgnoresEarlierOfBatch,
-        Self::ReservationsIgnored,
-        Self::ScanIgnoresRefilledRange,
-    ];
+/// Sets the bugs of the current thread.
+pub fn plant(flaws: SeededFlaws<TxnFlaw>) {
+    PLANTED.set(flaws);
 }

@@ -667,9 +667,10 @@ fn no_interleaving_violates_an_invariant() {
 }
 
 /// Each seeded bug must violate an invariant.
-#[cfg(feature = "seeded-bugs")]
 #[test]
+#[ignore = "needs an optimised build with debug assertions: the profile sim"]
 fn every_seeded_bug_violates_an_invariant() {
+    use kiva_base::flaw::SeededFlaws;
     use kiva_txn::flaw::{TxnFlaw, plant};
     // The other bugs concern pessimistic locks, garbage collection, splits, or the executor. The
     // simulated bank finds them.
@@ -685,12 +686,12 @@ fn every_seeded_bug_violates_an_invariant() {
     ];
     let mut missed = Vec::new();
     for flaw in flaws {
-        plant(Some(flaw));
+        plant(SeededFlaws::seeded_with(flaw));
         match MODES.iter().find_map(|&modes| (Model { modes }).explore().err()) {
             Some(trace) => println!("{flaw:?}: {trace}"),
             None => missed.push(flaw),
         }
     }
-    plant(None);
+    plant(SeededFlaws::NONE);
     assert!(missed.is_empty(), "no violation found for {missed:?}");
 }

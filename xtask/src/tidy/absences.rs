@@ -16,7 +16,13 @@ struct Absence {
     instead: &'static str,
 }
 
-const ABSENCES: [Absence; 8] = [
+const ABSENCES: [Absence; 9] = [
+    Absence {
+        words: &["seeded_with", "Flaws::one"],
+        may: |source| is_crate(source, &["testkit"]) || source.path == "crates/base/src/flaw.rs",
+        wrong: "nothing in the binary may switch a seeded bug on",
+        instead: "activate it in a test, or in `testkit`",
+    },
     Absence {
         words: &[
             "thread::spawn",

@@ -10,6 +10,9 @@ const FILE_SIZE_MAX: u64 = 1024 * 1024;
 /// Fewest lines of code that make a crate. Below it is a placeholder.
 const CRATE_LINES_MIN: usize = 20;
 
+/// Manifest that names all dependencies, and uses none.
+const TEST_DEPS: &str = "xtask/test-deps/Cargo.toml";
+
 /// All findings about manifests and sizes.
 pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
     let mut findings = explained(repo);
@@ -29,7 +32,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
 fn explained(repo: &Repo) -> Vec<Finding> {
     let mut findings = Vec::new();
     let manifest = repo.text("Cargo.toml").unwrap_or_default();
-    let members = |file: &&File| file.path.ends_with("/Cargo.toml");
+    let members = |file: &&File| file.path.ends_with("/Cargo.toml") && file.path != TEST_DEPS;
     let mut in_section = false;
     let mut is_explained = false;
     for (position, line) in manifest.lines().enumerate() {

@@ -46,6 +46,7 @@ async fn run(names: &[&str], count: usize, clients: &[ClientKind]) -> Table {
         let is_selected = names.is_empty() || names.iter().any(|it| scenario.is_selected_by(it));
         if is_selected && let Err(reason) = run_scenario(scenario, count, clients, &mut table).await
         {
+            assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{scenario}: {reason}");
             println!("SKIPPED {scenario}: {reason}");
         }
     }

@@ -308,3 +308,8 @@ fn an_operation_does_not_conflict_after_other_reads() {
         txn.add("a", -1);
     }));
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::AtomicRepeatsCommit => an_addition_is_applied_once_whichever_answer_is_lost,
+    TxnFlaw::AtomicIgnoresEarlierOfBatch => additions_that_wait_for_the_disk_share_a_log_entry,
+}

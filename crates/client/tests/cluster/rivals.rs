@@ -260,3 +260,7 @@ fn a_transaction_cannot_be_resumed_at_zero_or_in_the_future() {
         assert!(matches!(refused, Some(SchedulerError::Refused(_))), "{refused:?}");
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ReservationsIgnored => a_slow_report_commits_beside_steady_writers,
+}

@@ -221,3 +221,7 @@ fn a_mistyped_timestamp_in_the_future_is_refused_and_blocks_no_writer() {
         world.run(begin(&world, &client).commit()).unwrap();
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::AtomicIgnoresRollback => a_running_addition_that_is_settled_cannot_commit,
+}

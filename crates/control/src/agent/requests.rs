@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use kiva_base::{Feature, Moment, Peer, Region};
-use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{PlacementCommand, SplitIdRequest};
 
@@ -84,11 +83,8 @@ impl StoreAgent {
         record: &RegionRecord,
         peer: Peer,
     ) -> SchedulerCallResult<Option<PlacementCommand>> {
-        if let Some(mut known) = self.scheduler.region(record.region.id).await? {
-            if self.options.flaws.has(StoreFlaw::LaggingPeerRemoved) {
-                known.peers.clear();
-            }
-            return Ok(PlacementCommand::for_known_region(&known, peer));
+        if let Some(known) = self.scheduler.region(record.region.id).await? {
+            return Ok(PlacementCommand::for_known_region(&known, peer, self.options.flaws));
         }
         let owner = self.scheduler.region_with(record.region.range.start().clone()).await?;
         // The region may have been reported between the two calls.

@@ -1,5 +1,6 @@
 //! One member in memory, with a manual clock.
 
+mod catch_up;
 mod follow;
 
 use std::task::{Context, Poll, Wake, Waker};

@@ -282,5 +282,12 @@ mod tests {
         assert_eq!((count(&recent, 50, 99), count(&recent, 51, 99)), (None, Some(0)));
         recent.on_event(&RegionEvent::BecameFollower { region: region() });
         assert_eq!(count(&recent, 90, 99), None);
+        recent.on_event(&RegionEvent::BecameLeader { region: region(), term: RaftTerm(8) });
+        assert_eq!(count(&recent, 90, 99), None);
+    }
+
+    kiva_testkit::witnesses! {
+        TxnFlaw::FeedIgnoresElection => nothing_is_known_of_the_writes_of_other_leaders,
+        TxnFlaw::FeedIgnoresEviction => evicted_keys_make_their_interval_unknown,
     }
 }

@@ -187,3 +187,9 @@ fn a_proposed_write_is_visible_although_its_caller_disconnected() {
         assert_eq!(read(&store, "k", start_ts + 1), value, "of {start_ts}");
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ReadKeepsMaxTs => a_calculated_commit_timestamp_is_above_all_reads,
+    TxnFlaw::CommitTsBeforeMaxTsSync =>
+        the_first_calculated_commit_after_an_election_waits_for_a_timestamp,
+}

@@ -1,11 +1,11 @@
 //! A store's part in a raw snapshot: the pause of writes, its limit, and the expiry.
 
-use std::thread;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_executor::block_on;
 use futures_util::FutureExt;
-use kiva_api::store::{RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
+use kiva_api::store::{PutPair, RawBatchPut, RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Key, KeyRange, Timestamp};
 use kiva_testkit::stepped::ThreadedStore as Store;
@@ -38,14 +38,17 @@ fn values(store: &Store) -> Option<Vec<bytes::Bytes>> {
 
 /// Starts a write, and calls `resume` once the store has admitted it.
 fn write_during_pause(store: &Store, resume: impl FnOnce()) {
-    thread::scope(|threads| {
-        let write = threads.spawn(|| store.put("k", "new"));
-        while store.executor.stats().in_flight == 0 && !write.is_finished() {
-            thread::yield_now();
-        }
-        assert_eq!(store.get("k").as_deref(), Some("old"), "reads go on, and writes wait");
-        resume();
-    });
+    let pairs = vec![PutPair { key: "k".into(), value: "new".into(), ttl_s: 0 }];
+    let put = RawBatchPut { cf: String::new(), for_cas: false, pairs };
+    let proposed = store.executor.stats().proposed;
+    let mut write = pin!(store.executor.write(&store.ctx, put));
+    for _ in 0..3 {
+        assert!(write.as_mut().now_or_never().is_none());
+        assert_eq!(store.get("k").as_deref(), Some("old"), "reads go on");
+    }
+    assert_eq!(store.executor.stats().proposed, proposed, "writes wait");
+    resume();
+    block_on(write).expect("the store works");
     assert_eq!(store.get("k").as_deref(), Some("new"));
 }
 
@@ -76,4 +79,8 @@ fn an_abandoned_pause_ends_and_cannot_be_confirmed() {
         block_on(expiry);
     });
     assert!(!is_confirmed(&store));
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::RawSnapshotWithoutPause => an_abandoned_pause_ends_and_cannot_be_confirmed,
 }

@@ -394,3 +394,9 @@ fn an_expired_lock_that_blocks_a_serializable_commit_is_reported() {
     assert!(matches!(blocked.unwrap_err()[..], [KeyError::Locked(_)]));
     assert_eq!(is_reported(), Some(()));
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ValidationIgnoresLocks =>
+        exactly_the_writes_and_locks_within_the_reads_prevent_the_commit,
+    TxnFlaw::ValidationIgnoresInFlight => write_skew_with_a_commit_in_flight_commits_only_that_one,
+}

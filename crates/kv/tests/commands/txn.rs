@@ -426,3 +426,8 @@ fn gc_waits_for_the_installation_of_a_snapshot() {
     let removed = (0..3).find_map(|_| step()).expect("the pass ends").expect("the store works");
     assert_eq!((removed, has_records()), (2, false));
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ReadBelowGcWatermark => transactions_below_the_gc_watermark_are_refused,
+    TxnFlaw::GcDropsVisibleVersion => compactions_drop_old_versions,
+}

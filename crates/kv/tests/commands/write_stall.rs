@@ -244,3 +244,7 @@ fn flow_control_delays_writes_and_refuses_those_that_would_wait_too_long() {
     assert!(store.get("k").is_some_and(|value| value.starts_with('b')));
     assert_eq!(store.executor.stats().write_limit, None);
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ReadIgnoresInFlight => an_in_flight_lock_is_listed_by_start_timestamp,
+}

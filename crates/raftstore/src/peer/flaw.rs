@@ -1,6 +1,6 @@
 //! Seeded bugs that need the state of a peer.
 //!
-//! Without the feature `seeded-bugs` these functions have no effect, see [`crate::flaw`].
+//! Without a seeded bug these functions have no effect, see [`crate::flaw`].
 
 use super::PeerFsm;
 use crate::command::LogCommand;

@@ -1,6 +1,6 @@
 //! Seeded bugs that need the state of a store loop.
 //!
-//! Without the feature `seeded-bugs` these functions have no effect, see [`crate::flaw`].
+//! Without a seeded bug these functions have no effect, see [`crate::flaw`].
 
 use kiva_base::RegionId;
 

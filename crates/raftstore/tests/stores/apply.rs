@@ -262,3 +262,7 @@ fn a_destroyed_peer_applies_no_more_entries() {
     cluster.tick(4);
     assert_eq!((everything(&cluster), cluster.router(3).regions().len()), (0, 0));
 }
+
+kiva_testkit::witnesses! {
+    StoreFlaw::AppliedIndexWrittenFirst => after_any_crash_the_applied_index_matches_the_data,
+}

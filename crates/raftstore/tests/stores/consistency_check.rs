@@ -193,3 +193,24 @@ fn without_a_whole_replica_none_is_removed_and_the_region_serves() {
         cluster.put(leader, "b", "2").expect("it leads");
     }
 }
+
+#[test]
+fn a_replica_that_applies_a_check_together_with_writes_is_consistent() {
+    let mut cluster = cluster(3);
+    for round in 0..10 {
+        cluster.isolate(3);
+        for tick in 0..7 {
+            cluster.put(1, "a", &format!("{round} {tick}")).unwrap();
+            cluster.tick(1);
+        }
+        cluster.heal();
+        cluster.tick(4);
+    }
+    let (equal, different) = compared(&cluster);
+    assert!(equal > 0 && different == 0, "{equal} equal, {different} different");
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::DigestOfLaterState =>
+        a_replica_that_applies_a_check_together_with_writes_is_consistent,
+}

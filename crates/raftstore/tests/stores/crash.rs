@@ -460,39 +460,6 @@ fn a_store_that_crashes_in_every_snapshot_catches_up_and_keeps_no_files() {
     assert_eq!(store.machine.snapshots.list().expect("memory"), []);
 }
 
-/// Seeded bugs in durability: each is detected by some crash.
-#[cfg(feature = "seeded-bugs")]
-#[test]
-fn a_store_that_loses_durable_state_is_detected() {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    use kiva_raftstore::flaw::{StoreFlaw, StoreFlaws};
-
-    let fails = |flaw, part, at, survivors| {
-        let mut lifecycle = StoreLifecycle::new(survivors, &[(part, at)], at % 2 == 0);
-        lifecycle.cluster.options.flaws = StoreFlaws::one(flaw);
-        let error = catch_unwind(AssertUnwindSafe(|| drop(lifecycle.run()))).err()?;
-        let what = error.downcast_ref::<String>().cloned().unwrap_or_default();
-        Some(format!("{part:?} {at}, {survivors:?} is left: {}", what.lines().next()?))
-    };
-    for flaw in [
-        StoreFlaw::AppliedIndexWrittenFirst,
-        StoreFlaw::NoTombstone,
-        StoreFlaw::CompactBeforeFlush,
-        StoreFlaw::AcknowledgeBeforeSync,
-        StoreFlaw::SnapshotNotFlushed,
-    ] {
-        let found = (0..200).find_map(|at| {
-            let survivors = [Survivors::Nothing, Survivors::Earlier];
-            let cases = MachinePart::ALL
-                .into_iter()
-                .flat_map(|part| survivors.map(|survivors| (part, survivors)));
-            cases.into_iter().find_map(|(part, survivors)| fails(flaw, part, at, survivors))
-        });
-        println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("{flaw:?} is not detected")));
-    }
-}
-
 /// Crashes a single store in every operation of its log and its engine, while it runs `change`
 /// between writes. After the restart and `ticks`, its regions must cover all keys and have all
 /// acknowledged writes. Returns for each crash the number of regions, and the result of `change`.
@@ -549,4 +516,9 @@ fn count_regions(cluster: &TestCluster) -> usize {
     let whole = ranges.iter().map(|it| Some(it.0.clone())).reduce(|all, next| all?.merge(&next?));
     assert_eq!(whole.flatten(), Some(KeyRange::ALL), "{ranges:?}");
     ranges.len()
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::CompactBeforeFlush => a_store_survives_a_crash_at_every_operation_of_its_engine,
+    StoreFlaw::AcknowledgeBeforeSync => a_store_survives_a_crash_at_every_operation_of_its_log,
 }

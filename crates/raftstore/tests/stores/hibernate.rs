@@ -291,13 +291,6 @@ fn a_requested_region_elects_its_leader_first() {
     assert!(left <= CONCURRENT_ELECTIONS_MAX, "{left} of 400 regions have no leader");
 }
 
-#[cfg(feature = "seeded-bugs")]
-#[test]
-fn an_unnoticed_store_failure_is_detected() {
-    let test = hibernating_regions_of_a_dead_store_elect_new_leaders_in_time;
-    assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::DeadStoreIgnored, test));
-}
-
 /// Returns the number of regions that store 1 knows that it leads.
 fn confirmed(cluster: &mut TestCluster) -> usize {
     let router = cluster.router(1);
@@ -384,4 +377,8 @@ fn the_election_timeout_changes_for_awake_and_hibernating_regions() {
     set(&mut cluster, 0);
     cluster.tick(45);
     assert_eq!(led(&cluster), 2);
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::DeadStoreIgnored => hibernating_regions_of_a_dead_store_elect_new_leaders_in_time,
 }

@@ -118,16 +118,6 @@ fn an_early_write_is_answered_when_the_leader_has_it() {
     assert!(matches!(refused, ProposalError::Refused(RegionError::EpochNotMatch { .. })));
 }
 
-#[cfg(feature = "seeded-bugs")]
-#[test]
-fn a_lost_in_memory_state_is_detected() {
-    use kiva_raftstore::flaw::StoreFlaw;
-
-    for test in [
-        the_next_leader_has_the_in_memory_state_of_the_last_one as fn(),
-        both_halves_of_a_split_have_the_in_memory_state,
-        a_merge_takes_over_the_in_memory_state,
-    ] {
-        assert!(crate::detects(StoreFlaw::LeaderMemoryLost, test));
-    }
+kiva_testkit::witnesses! {
+    StoreFlaw::LeaderMemoryLost => the_next_leader_has_the_in_memory_state_of_the_last_one,
 }

@@ -17,9 +17,3 @@ mod splits;
 mod stale_read;
 mod store;
 mod threads;
-
-/// Returns true if a test fails when the stores have this bug.
-#[cfg(feature = "seeded-bugs")]
-fn detects(flaw: kiva_raftstore::flaw::StoreFlaw, test: fn()) -> bool {
-    kiva_testkit::stepped::detects(kiva_raftstore::flaw::StoreFlaws::one(flaw), test)
-}

@@ -312,3 +312,84 @@ fn a_request_with_a_wrong_epoch_is_refused() {
     assert!(matches!(&newer, RegionError::EpochNotMatch { current } if current.len() == 1));
     assert!(matches!(refusal(None), RegionError::Other(_)));
 }
+
+#[test]
+fn late_messages_do_not_revive_a_removed_peer() {
+    let mut cluster = TestCluster::led(3);
+    let late = Vec::from_iter(cluster.sent.drain(..).filter(|it| it.to == peer(3)));
+    change(&mut cluster, PeerChange::Remove(peer(3)));
+    cluster.crash(3);
+    cluster.sent.clear();
+    cluster.stores[&3].opened.inbox.deliver(late);
+    cluster.run_until_idle();
+    let mut answers = cluster.sent.iter().filter(|it| it.from == peer(3));
+    assert!(!answers.any(|it| matches!(it.content, Content::Raft(_))));
+}
+
+#[test]
+fn the_last_voter_remembers_the_removal_of_the_other_after_a_power_loss() {
+    let mut cluster = TestCluster::led(2);
+    cluster.change_peer(PeerChange::Remove(peer(2))).unwrap();
+    cluster.run_until_idle();
+    assert!(cluster.router(2).regions().is_empty());
+    cluster.crash(1);
+    cluster.tick(60);
+    assert_eq!(put(&mut cluster, "k"), [1]);
+}
+
+/// It may be the only one that knows of the commit.
+#[test]
+fn a_leader_that_commits_its_own_removal_stays_until_it_is_told_to_go() {
+    let mut cluster = TestCluster::led(3);
+    put(&mut cluster, "k");
+    // Only the second store saves the entry, so it is the next leader.
+    cluster.store(1).is_disk_stalled = true;
+    cluster.message_filter = Box::new(|it| match &it.content {
+        Content::Raft(message) => it.to != peer(3) || !matches!(message.body, Body::Append { .. }),
+        _ => true,
+    });
+    let remove = AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(2))]);
+    let router = cluster.router(1);
+    assert!(cluster.poll(router.admin(region_id(REGION), Epoch::FIRST, remove)).is_none());
+    cluster.tick(2);
+    cluster.message_filter = Box::new(|it| {
+        it.from != peer(1) && it.to != peer(1) && !matches!(it.content, Content::Removed)
+    });
+    cluster.tick(100);
+    assert_eq!(cluster.peer_info(3).region.peers, [peer(1), peer(3)]);
+    assert!(cluster.stored_value(2, "k").is_some());
+
+    cluster.resume_disk(1);
+    cluster.heal();
+    cluster.tick(200);
+    assert_eq!(cluster.stored_value(2, "k"), None);
+}
+
+#[test]
+fn the_scheduler_removes_a_peer_that_has_missed_changes_only_if_it_is_no_member() {
+    let mut cluster = TestCluster::led(5);
+    put(&mut cluster, "k");
+    cluster.isolate(3);
+    for (removed, has_data) in [(5, true), (3, false)] {
+        change(&mut cluster, PeerChange::Remove(peer(removed)));
+        let known = cluster.region(1, "k");
+        if let Some(removal) =
+            PlacementCommand::for_known_region(&known, peer(3), cluster.options.flaws)
+        {
+            cluster.router(3).on_placement_command(removal);
+        }
+        cluster.tick(2);
+        assert_eq!(cluster.stored_value(3, "k").is_some(), has_data);
+    }
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::LaggingPeerRemoved =>
+        the_scheduler_removes_a_peer_that_has_missed_changes_only_if_it_is_no_member,
+    StoreFlaw::NoTombstone => late_messages_do_not_revive_a_removed_peer,
+    StoreFlaw::RemovedPeerDestroyedEarly =>
+        a_leader_that_commits_its_own_removal_stays_until_it_is_told_to_go,
+    StoreFlaw::RemovalSentBeforeCommitSaved =>
+        the_last_voter_remembers_the_removal_of_the_other_after_a_power_loss,
+    StoreFlaw::VotersUnchecked => a_change_that_would_cost_the_majority_is_refused,
+}

@@ -409,14 +409,47 @@ fn a_target_that_is_receiving_a_snapshot_delays_the_merge() {
     assert_is_one(&cluster);
 }
 
-#[cfg(feature = "seeded-bugs")]
+/// The target may have committed the merge, and written to the keys of the source.
 #[test]
-fn a_missing_tombstone_after_a_merge_is_detected() {
-    for test in [
-        a_store_replaced_during_the_merge_is_cleared as fn(),
-        a_store_that_gets_a_new_peer_drops_the_old_source,
-        a_learner_that_missed_its_removal_and_a_merge_is_cleared,
-    ] {
-        assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::MergedWithoutTombstone, test));
+fn a_source_serves_nothing_until_its_target_answers() {
+    let (mut cluster, [left, right]) = two(Options::new(7));
+    transfer(&mut cluster, "a", 1);
+    cluster.message_filter =
+        Box::new(|it| !matches!(it.content, Content::Merge(MergeMsg::Request { .. })));
+    merge(&mut cluster, 1, &right, &left).unwrap();
+    for _ in 0..100 {
+        cluster.tick(1);
+        assert!(matches!(cluster.replica(1, "x"), Err(RegionError::Merging { .. })));
+        assert!(!cluster.router(1).holds_lease(right.id));
     }
+    cluster.heal();
+    cluster.tick(20);
+    let leader = cluster.peer_for_key(1, "x").leader.unwrap().store.get();
+    put(&mut cluster, leader, "y").unwrap();
+}
+
+#[test]
+fn a_replica_that_was_prepared_for_an_earlier_merge_does_not_count() {
+    let (mut cluster, _) = two(Options::new(7));
+    for absent in [3, 2] {
+        cluster.isolate(absent);
+        let [left, right] = ["a", "x"].map(|key| cluster.region(1, key));
+        merge(&mut cluster, 1, &right, &left).unwrap();
+        cluster.tick(50);
+        assert_eq!(cluster.regions(1).len(), 2, "without store {absent}");
+        cluster.heal();
+        cluster.tick(50);
+    }
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::MergeUnprepared => a_merge_without_all_replicas_is_rolled_back,
+    StoreFlaw::PrepareMergeNotDurable => a_crash_before_the_merge_is_durable_loses_nothing,
+    StoreFlaw::CommitMergeNotDurable => a_merge_is_atomic,
+    StoreFlaw::ReadWhileMerging => a_source_serves_nothing_until_its_target_answers,
+    StoreFlaw::RollbackMergeUnchecked => a_source_serves_nothing_until_its_target_answers,
+    StoreFlaw::SplitBeforeMergeCleanup => a_store_that_missed_the_merge_catches_up,
+    StoreFlaw::MergeSourceRemovedEarly => a_member_of_a_merge_ignores_that_its_region_is_replaced,
+    StoreFlaw::MergeStateReused => a_replica_that_was_prepared_for_an_earlier_merge_does_not_count,
+    StoreFlaw::MergedWithoutTombstone => a_store_replaced_during_the_merge_is_cleared,
 }

@@ -228,13 +228,6 @@ fn a_deposed_leader_releases_latches_of_replaced_entries() {
     assert_eq!(Arc::strong_count(&latch), 1);
 }
 
-#[cfg(feature = "seeded-bugs")]
-#[test]
-fn latches_held_forever_are_detected() {
-    let test = a_deposed_leader_releases_latches_of_replaced_entries;
-    assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::StaleTermProposalsWait, test));
-}
-
 /// Covers OPT-ri-destroyed: one read waits for confirmation, another until its index is applied.
 #[test]
 fn pending_reads_at_a_removed_peer_are_answered() {
@@ -385,4 +378,41 @@ fn operations_are_applied_in_log_order() {
     assert_eq!(answers, Some((Ok(()), Ok(()), Ok(()))));
     assert_eq!(cluster.stored_value(1, "k").as_deref(), Some("2"));
     assert_eq!(cluster.stored_value(1, "gone"), None);
+}
+
+#[test]
+fn a_new_leader_serves_no_read_before_it_has_applied_the_writes_of_the_last() {
+    let mut cluster = TestCluster::led(3);
+    cluster.tick(4);
+    cluster.store(2).is_apply_stalled = true;
+    cluster.put(1, "k", "v").unwrap();
+    cluster.admin(AdminCommand::TransferLeader(peer(2))).unwrap();
+    cluster.tick(1);
+    let replica = cluster.replica(2, "k").unwrap();
+    assert!(cluster.poll(replica.read_view()).is_none());
+    cluster.resume_apply(2);
+    assert_eq!(cluster.get(2, "k").unwrap().as_deref(), Some("v"));
+}
+
+/// Otherwise it could calculate a commit timestamp below that read.
+#[test]
+fn the_leader_learns_the_timestamp_of_a_follower_read() {
+    let mut cluster = TestCluster::led(3);
+    cluster.tick(4);
+    let read_ts = kiva_base::Timestamp(1 << 60);
+    let replica = cluster.any_replica(3);
+    cluster.run(replica.read_view_at(read_ts)).unwrap();
+    assert_eq!(cluster.executor(1).concurrency_manager().max_ts().get(), read_ts);
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::ReadBeforeTermStart =>
+        a_new_leader_serves_no_read_before_it_has_applied_the_writes_of_the_last,
+    StoreFlaw::FollowerReadTsLost => the_leader_learns_the_timestamp_of_a_follower_read,
+    StoreFlaw::LatchReleasedEarly => a_deposed_leader_releases_latches_of_replaced_entries,
+    StoreFlaw::ReadBeforeApplied => pending_reads_at_a_removed_peer_are_answered,
+    StoreFlaw::NewMemberToldRemoved => only_messages_to_a_new_member_create_a_peer,
+    StoreFlaw::BufferedWritesForgotten =>
+        a_write_waits_during_a_leader_transfer_and_learns_the_new_leader,
+    StoreFlaw::StaleTermProposalsWait => a_deposed_leader_releases_latches_of_replaced_entries,
 }

@@ -500,3 +500,23 @@ fn a_peer_that_is_removed_while_it_installs_leaves_nothing() {
     assert_eq!(cluster.stored_value(3, "a00"), None);
     assert_eq!(cluster.stores[&3].opened.loops[0].store.statuses().count(), 0);
 }
+
+/// The receiver must refuse reads of the versions that the sender has collected.
+#[test]
+fn a_snapshot_brings_the_gc_watermark_of_its_sender() {
+    let mut cluster = cluster(&[region(2, "", "")]);
+    let watermark = kiva_base::Timestamp(77);
+    let sender = cluster.router(1);
+    sender.gc_watermark().raise(watermark, &**sender.engine()).unwrap();
+    leave_store_behind(&mut cluster, 2);
+    start_installing(&mut cluster);
+    cluster.resume_tasks(3);
+    assert_eq!(cluster.router(3).gc_watermark().get(), watermark);
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::SnapshotNotFlushed => a_store_that_was_away_catches_up_by_a_snapshot,
+    StoreFlaw::RemovedPeerLeavesSnapshot => a_peer_that_is_removed_while_it_installs_leaves_nothing,
+    StoreFlaw::SnapshotKeepsOldRange => a_snapshot_of_a_smaller_range_gives_the_rest_away,
+    StoreFlaw::SnapshotWithoutGcWatermark => a_snapshot_brings_the_gc_watermark_of_its_sender,
+}

@@ -403,15 +403,36 @@ fn lasting_reads_count_by_their_bytes_and_a_passing_scan_hardly_does() {
     assert_eq!(read_for(3, 0), 0);
 }
 
-#[cfg(feature = "seeded-bugs")]
 #[test]
-fn late_reports_and_overwritten_halves_are_detected() {
-    use kiva_raftstore::flaw::StoreFlaw;
+fn the_applied_index_of_an_idle_part_outlasts_the_writes_of_the_others() {
+    let mut cluster = TestCluster::led_with(Options { apply_ring_slots: 2, ..Options::new(7) }, 1);
+    let idle = cluster.split(1, &full_region(1), &["g", "m"]).unwrap()[0].id;
+    let saved = [["a", "x"], ["h", "x"]].map(|keys| {
+        for _ in 0..5 {
+            // Regions that are applied together share a record of their states.
+            let replicas = keys.map(|key| (cluster.replica(1, key).unwrap(), key));
+            let mut writes = replicas.each_ref().map(|(replica, key)| {
+                Box::pin(replica.propose(
+                    replica.term(),
+                    stepped::put_batch(key, b"v"),
+                    Box::new(()),
+                ))
+            });
+            assert!(writes.iter_mut().all(|write| stepped::poll_once(write).is_none()));
+            cluster.run_until_idle();
+        }
+        let view = cluster.router(1).engine().snapshot();
+        kiva_raftstore::meta::load_apply_state(&*view, idle).unwrap().unwrap().applied
+    });
+    assert_eq!(saved[0], saved[1]);
+}
 
-    assert!(crate::detects(
-        StoreFlaw::SplitReportedLate,
-        both_halves_of_a_split_serve_and_are_reported_at_once
-    ));
-    let test = a_peer_waiting_for_a_split_refuses_snapshots;
-    assert!(crate::detects(StoreFlaw::SnapshotDuringSplit, test));
+kiva_testkit::witnesses! {
+    StoreFlaw::EpochUnchecked => writes_after_a_split_in_one_batch_use_the_new_range,
+    StoreFlaw::SplitNotDurable => a_split_is_atomic,
+    StoreFlaw::SplitKeepsRange => both_halves_of_a_split_serve_and_are_reported_at_once,
+    StoreFlaw::ApplyStateForgotten =>
+        the_applied_index_of_an_idle_part_outlasts_the_writes_of_the_others,
+    StoreFlaw::SplitReportedLate => both_halves_of_a_split_serve_and_are_reported_at_once,
+    StoreFlaw::SnapshotDuringSplit => a_peer_waiting_for_a_split_refuses_snapshots,
 }

@@ -303,3 +303,9 @@ fn a_confirmed_read_fails_if_a_snapshot_replaces_its_data_before_it_continues() 
     let error = poll_once(&mut read).unwrap().err();
     assert_eq!(error, Some(RegionError::RegionNotFound { region: REGION }));
 }
+
+kiva_testkit::witnesses! {
+    StoreFlaw::ReadUnconfirmed => quorum_reads_are_never_stale_after_such_a_pause,
+    StoreFlaw::ReadOfDeletedReplica =>
+        a_confirmed_read_fails_if_its_replica_is_removed_before_it_continues,
+}

@@ -562,3 +562,11 @@ fn a_silent_follower_is_reported_with_its_downtime() {
     cluster.tick(60);
     assert!(cluster.store(1).reports.last().expect("a report").down.is_empty());
 }
+
+kiva_testkit::witnesses! {
+    StoreFlaw::LeaseAfterPause => a_read_paused_midway_does_not_use_an_expired_lease,
+    StoreFlaw::ProposalMatchedByIndex => a_replaced_proposal_is_refused,
+    StoreFlaw::TermUnchecked => a_write_decided_in_an_earlier_term_is_refused,
+    StoreFlaw::FollowerAppliesAhead => a_leader_with_a_stalled_disk_commits_first_and_applies_later,
+    StoreFlaw::TimeoutReportedAsRefusal => an_isolated_deposed_leader_answers_unknown,
+}

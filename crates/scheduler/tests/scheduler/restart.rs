@@ -3,6 +3,7 @@
 
 mod clocks;
 mod gc;
+mod leadership;
 mod many_regions;
 mod range_journal;
 
@@ -598,4 +599,31 @@ fn a_drain_ends_after_its_time_or_with_the_next_start_of_the_store() {
     scheduler.drain_store(id.get(), DAY / 2).unwrap();
     scheduler.on_store_start(id, Some(ClusterVersion::CURRENT)).unwrap();
     assert!(!scheduler.is_draining(id));
+}
+
+#[test]
+fn an_id_is_not_given_again_after_a_crash() {
+    let mut test = TestScheduler::new();
+    let last = done(test.scheduler.ids(5)).unwrap();
+    test.crash(0);
+    assert!(done(test.scheduler.ids(1)).unwrap() > last);
+}
+
+#[test]
+fn a_store_returns_after_another_has_used_its_address() {
+    let mut test = TestScheduler::new();
+    test.bootstrap();
+    let first = store(done(test.scheduler.ids(1)).unwrap());
+    done(test.scheduler.put_store(first.clone())).unwrap();
+    test.crash(0);
+    test.clock.advance(Duration::from_secs(3_600));
+    let other = store(done(test.scheduler.ids(1)).unwrap());
+    done(test.scheduler.put_store(Store { address: first.address.clone(), ..other })).unwrap();
+    done(test.scheduler.put_store(Store { address: "127.0.0.1:9999".into(), ..first })).unwrap();
+}
+
+kiva_testkit::witnesses! {
+    SchedulerFlaw::UnsavedIdRange => an_id_is_not_given_again_after_a_crash,
+    SchedulerFlaw::AddressBansStore => a_store_returns_after_another_has_used_its_address,
+    SchedulerFlaw::UnsavedSafePoint => a_failed_disk_fails_every_later_save_and_no_lookup,
 }

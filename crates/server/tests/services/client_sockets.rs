@@ -1,5 +1,6 @@
 //! Tests of the client over real sockets, against a minimal scheduler and store.
 
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "spawns servers")]
 
 mod members;

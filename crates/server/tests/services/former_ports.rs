@@ -1,5 +1,6 @@
 //! Store ports that are written against the former requests and replies.
 
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(deprecated, reason = "the subject of the test")]
 
 use std::collections::BTreeSet;

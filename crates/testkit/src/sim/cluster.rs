@@ -56,7 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::{Clock, IgnorePoison, Moment, RegionId, StoreId};
 
-pub use self::config::SimConfig;
+pub use self::config::{Incident, SimConfig};
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
 
 use self::client::SimClient;
@@ -201,8 +201,12 @@ impl SimCluster {
         }
         let ports = cluster.client_ports(SCHEDULER, 0);
         if cluster.config.has_administrator {
-            let work =
-                administrator::run(ports.clone(), cluster.hosts(), sim.rng.stream("administrator"));
+            let work = administrator::run(
+                ports.clone(),
+                cluster.hosts(),
+                sim.rng.stream("administrator"),
+                cluster.config.only_incident,
+            );
             sim.executor.start(SCHEDULER, "administrator", work);
         } else {
             cluster.scheduler.adopt(regions);

@@ -54,7 +54,7 @@ impl ReadReports {
         let Some(id) = id.filter(|_| error.is_unreadable()) else { return };
         if !self.is_loss(error) {
             if self.state().ever_failed.insert(id) {
-                tracing::error!(%error, "the disk fails to read a file; it is kept, and tried again");
+                tracing::error!(%error, "the disk fails to read a file; keeping it");
             }
             return;
         }

@@ -310,3 +310,9 @@ fn without_the_scheduler_a_client_that_knows_no_fallback_is_refused() {
         assert!(timed.run(executor.write(ctx, put)).unwrap().unwrap().commit_ts() > read_ts);
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ValidationInTheFuture =>
+        a_serializable_transaction_commits_in_one_phase_only_in_the_past,
+    TxnFlaw::NoCommitWait => a_commit_above_a_read_in_the_future_is_visible_once_it_is_acknowledged,
+}

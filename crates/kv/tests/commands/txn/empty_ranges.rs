@@ -110,3 +110,8 @@ fn a_scan_sees_an_import_below_the_timestamp_of_the_last_one() {
     import(&store, COVERED + 50, [("q0123x".into(), Some("imported".into()))]);
     assert_eq!(head(&store, SCANNED + 10), "q0123x=imported");
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ScanIgnoresRefilledRange =>
+        a_scan_sees_keys_and_locks_that_appear_among_the_deleted_ones,
+}

@@ -125,3 +125,7 @@ fn a_stored_rollback_from_the_future_does_not_block_its_key() {
         assert_eq!(execute(&store, lock).expect("no conflict")[0].value, Some("v".into()));
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::FutureTsAccepted => no_lock_and_no_commit_lies_in_the_future,
+}

@@ -88,3 +88,23 @@ fn an_excluded_replica_is_deleted_once_its_group_has_removed_it() {
         assert_eq!(cluster.data(3), cluster.data(1));
     }
 }
+
+#[test]
+fn a_store_that_has_lost_its_disk_elects_no_leader_without_an_acknowledged_write() {
+    let mut cluster = cluster_with_data(3);
+    cluster.isolate(2);
+    assert_eq!(put(&mut cluster, "acknowledged"), [1, 3]);
+    cluster.stores.remove(&3);
+    cluster.lost_peers.insert(3, LostPeers::below(200));
+    cluster.add_store(3, &[]);
+    cluster.isolate(1);
+    cluster.tick(200);
+    assert_eq!(cluster.leader(), None);
+}
+
+kiva_testkit::witnesses! {
+    StoreFlaw::VoteAfterLogLoss =>
+        a_store_that_has_lost_its_disk_elects_no_leader_without_an_acknowledged_write,
+    StoreFlaw::ExcludedReplicaDeleted =>
+        replicas_without_a_majority_keep_their_data_and_serve_when_their_log_is_back,
+}

@@ -61,3 +61,7 @@ fn a_read_at_a_deposed_leader_does_not_become_a_follower_read() {
     cluster.tick(cluster.options.heartbeat_ticks);
     assert!(matches!(cluster.run(read), Err(RegionError::NotLeader { .. })));
 }
+
+kiva_testkit::witnesses! {
+    StoreFlaw::LeaseAcrossTransfer => a_read_at_a_deposed_leader_does_not_become_a_follower_read,
+}

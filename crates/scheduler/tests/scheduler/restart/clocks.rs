@@ -78,7 +78,8 @@ impl TestScheduler {
         let records = Arc::new(SharedRecords(self.engine.clone()));
         let view = self.engine.snapshot();
         let clock = Arc::new(self.clock.clone());
-        self.scheduler = Scheduler::open(records, &*view, clock, SchedulerFlaws::NONE).unwrap();
+        self.scheduler =
+            Scheduler::open(records, &*view, clock, kiva_testkit::witness::active()).unwrap();
         done(self.scheduler.maintain()).unwrap();
     }
 
@@ -255,4 +256,9 @@ fn a_deposed_leader_refuses_the_requests_that_waited_for_a_first_store() {
     test.scheduler.close();
     test.clock.advance(SECOND);
     assert!(matches!(waiting.now_or_never(), Some(Err(Error::LeadershipLost(_)))));
+}
+
+kiva_testkit::witnesses! {
+    SchedulerFlaw::NewLeaderTrustsItsClock =>
+        a_new_leader_with_a_wrong_clock_follows_the_others_and_is_named,
 }

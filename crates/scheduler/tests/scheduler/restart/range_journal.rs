@@ -85,3 +85,22 @@ fn the_journal_is_complete_once_the_stores_have_heard_of_the_upgrade() {
     test.crash(0);
     assert!(!test.is_complete_since(finished) && test.is_complete_since(later));
 }
+
+#[test]
+fn a_deletion_is_recorded() {
+    let test = TestScheduler::new();
+    let before = test.now();
+    let range = KeyRange::prefix("a");
+    let zero = Timestamp::ZERO;
+    let deletion =
+        RangeChange { range: range.clone(), commit_ts: zero, begin_ts: zero, end_ts: zero };
+    done(test.scheduler.record_range_change(deletion, true, test.scheduler.timestamps(1))).unwrap();
+    assert!(matches!(&test.changes_since(before).unwrap()[..], [only] if only.range == range));
+}
+
+kiva_testkit::witnesses! {
+    SchedulerFlaw::UnjournaledDeletion => a_deletion_is_recorded,
+    SchedulerFlaw::UnjournaledImport => a_change_lasts_for_its_lease_until_it_is_finished,
+    SchedulerFlaw::UnrecordedJournalGap =>
+        the_journal_is_complete_from_the_creation_of_the_cluster_up_to_a_recovery,
+}

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use kiva_base::{ClusterId, ManualClock};
 use kiva_engine::memory::MemoryEngine;
-use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::{Options, RequestedSettings, Scheduler};
 
 pub(crate) fn open(engine: &MemoryEngine, clock: &ManualClock, replicas: Option<u32>) -> Scheduler {
     let options = Options {
         cluster_id_if_new: ClusterId::new(7).unwrap(),
         settings: RequestedSettings { replicas, ..RequestedSettings::default() },
-        flaws: SchedulerFlaws::NONE,
+        flaws: kiva_testkit::witness::active(),
     };
     Scheduler::open_single(Arc::new(engine.clone()), Arc::new(clock.clone()), options).unwrap()
 }

@@ -6,7 +6,7 @@
 //!
 //! Each seed runs a cluster of three or five stores, with the real store loop, Raft log and
 //! replication, on faulty disks, clocks and networks: see `kiva_testkit::sim::cluster`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![expect(clippy::print_stdout, reason = "a program talks to its user")]
 
 mod options;
 mod runtime;
@@ -105,11 +105,8 @@ fn simulate_seed(
         if options.tree {
             config.use_tree(seed);
         }
-        if let Some(name) = &options.flaw
-            && options::plant(name, config).is_none()
-        {
-            eprintln!("unknown bug {name}; seeded bugs need the feature `seeded-bugs`");
-            std::process::exit(2);
+        if let Some(bug) = options.flaw {
+            bug.plant(config);
         }
     })
 }

@@ -1,6 +1,7 @@
 //! Command-line options.
 
-use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind};
+use kiva_testkit::seeded_bug::{self, SeededBug};
+use kiva_testkit::sim::cluster::WorkloadKind;
 
 /// Simulates seeds, and prints the trace of the first one that fails.
 #[derive(clap::Parser)]
@@ -33,9 +34,9 @@ pub(crate) struct Options {
     /// Continue after a failure, and print its command instead of its trace.
     #[arg(long)]
     pub(crate) keep_going: bool,
-    /// Seeded bug; requires the feature `seeded-bugs`.
-    #[arg(long)]
-    pub(crate) flaw: Option<String>,
+    /// Seeded bug.
+    #[arg(long, value_parser = parse_bug)]
+    pub(crate) flaw: Option<&'static dyn SeededBug>,
 }
 
 impl Options {
@@ -48,29 +49,6 @@ impl Options {
     }
 }
 
-#[cfg(not(feature = "seeded-bugs"))]
-pub(crate) fn plant(_: &str, _: &mut SimConfig) -> Option<()> {
-    None
-}
-
-/// Activates a seeded bug; `None` if there is none of this name.
-#[cfg(feature = "seeded-bugs")]
-pub(crate) fn plant(name: &str, config: &mut SimConfig) -> Option<()> {
-    use kiva_base::flaw::SeededFlaws;
-
-    fn find<F: Copy + std::fmt::Debug>(flaws: &[F], name: &str) -> Option<F> {
-        flaws.iter().copied().find(|flaw| format!("{flaw:?}") == name)
-    }
-    if let Some(flaw) = find(&kiva_raftstore::flaw::StoreFlaw::ALL, name) {
-        config.options.flaws = SeededFlaws::one(flaw);
-    } else if let Some(flaw) = find(&kiva_scheduler::flaw::SchedulerFlaw::ALL, name) {
-        config.scheduler_flaws = SeededFlaws::one(flaw);
-    } else if let Some(flaw) = find(&kiva_etcd::flaw::EtcdFlaw::ALL, name) {
-        if let Some(options) = &mut config.etcd {
-            options.flaws = SeededFlaws::one(flaw);
-        }
-    } else {
-        kiva_txn::flaw::plant(Some(find(&kiva_txn::flaw::TxnFlaw::ALL, name)?));
-    }
-    Some(())
+fn parse_bug(name: &str) -> Result<&'static dyn SeededBug, &'static str> {
+    seeded_bug::find(name).ok_or("the seeded bugs are listed in crates/*/src/flaw.rs")
 }

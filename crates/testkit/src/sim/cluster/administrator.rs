@@ -14,6 +14,7 @@ use kiva_scheduler::StoreState;
 
 use super::SimCluster;
 use super::client_ports::SimPorts;
+use super::config::Incident;
 use super::machine::{Directory, Machine};
 use super::scheduler::{CutOff, MEMBERS, REPLICAS};
 use crate::sim::{DiskFault, Fault, Host, SimRng, StopMode, SystemUnderTest};
@@ -35,13 +36,19 @@ struct Administrator {
 }
 
 /// Causes at least one incident, and more until the other faults end.
-pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
+pub(super) async fn run(
+    ports: SimPorts,
+    hosts: Vec<Host>,
+    rng: SimRng,
+    only_incident: Option<Incident>,
+) {
     let mut this = Administrator { ports, hosts, rng };
     this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
     for election_timeout_ms in ["0", "1200"].into_iter().cycle() {
         this.set("election-timeout-ms", election_timeout_ms.to_owned()).await;
         this.rng.shuffle(&mut this.hosts);
         match this.rng.index(9) {
+            _ if only_incident == Some(Incident::DeposedLeader) => this.deposed_leader().await,
             0 => this.empty_directories().await,
             1 => this.older_directories().await,
             2 => this.swapped_directories().await,
@@ -229,6 +236,23 @@ impl Administrator {
             cluster.scheduler.end_streams(|_, stream| stream.member == member);
         })
         .await;
+    }
+
+    /// The scheduler's leader loses its majority. All stores must move their streams.
+    async fn deposed_leader(&mut self) {
+        self.with(|cluster| {
+            cluster.scheduler.cut_off = Some((cluster.scheduler.leader_id, CutOff::Refusing));
+            cluster.scheduler.elect();
+        })
+        .await;
+        for host in self.hosts.clone() {
+            let has_moved = move |it: &mut SimCluster| match it.scheduler.stream(host) {
+                Some(_) => Ok(()),
+                None => Err(format!("{host} reports to the former leader")),
+            };
+            self.expect(STATUS_DELAY_MAX, has_moved).await;
+        }
+        self.with(|cluster| cluster.scheduler.cut_off = None).await;
     }
 
     /// A store is drained and restarted, as in a rolling upgrade.

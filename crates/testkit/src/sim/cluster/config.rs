@@ -15,6 +15,17 @@ use super::invariants::GcFilterFn;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
+/// Incident to which a run can be narrowed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Incident {
+    /// In `operations`, the scheduler's leader loses its majority, and keeps its streams open.
+    DeposedLeader,
+    /// In `members`, the founder comes back from a power failure of all with an empty directory.
+    LostDirectory,
+    /// In `members`, a voter is added to a lone member, and never started.
+    UnstartedMember,
+}
+
 /// Configuration of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct SimConfig {
@@ -60,6 +71,8 @@ pub struct SimConfig {
     pub is_calm: bool,
     /// The operator of the members begins with both wrong directories. Needs a calm run.
     pub starts_wrong_directories: bool,
+    /// Incident that takes the place of the random ones.
+    pub only_incident: Option<Incident>,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
     /// True if a background task may take seconds. An ingestion stalls its region for so long.
@@ -146,6 +159,7 @@ impl SimConfig {
             has_administrator: false,
             is_calm: false,
             starts_wrong_directories: false,
+            only_incident: None,
             splits: false,
             version_lifetime: None,
             snapshot_lifetime: Duration::ZERO,

@@ -51,12 +51,11 @@ impl MemberCluster {
         let group = |tick, etcd| {
             let Options { log_entries_max, flaws, .. } = config.options;
             // Every change of voters is checked as well, which would mask this bug.
-            #[cfg(feature = "seeded-bugs")]
             let flaws = if config
                 .scheduler_flaws
                 .has(kiva_scheduler::flaw::SchedulerFlaw::UnstartedLearnerPromoted)
             {
-                kiva_raftstore::flaw::StoreFlaws::one(
+                kiva_raftstore::flaw::StoreFlaws::seeded_with(
                     kiva_raftstore::flaw::StoreFlaw::VotersUnchecked,
                 )
             } else {

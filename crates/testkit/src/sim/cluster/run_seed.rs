@@ -10,7 +10,7 @@ use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
-use super::{SimCluster, SimConfig, keys};
+use super::{Incident, SimCluster, SimConfig, keys};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
@@ -286,22 +286,22 @@ pub fn simulate(
 ) -> Result<RunSummary, RunFailure> {
     let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
     let workload = followed.clone().map_or_else(|| kind.workload(seed), |it| Box::new(it));
-    simulate_clients(seed, kind, &*workload, fault_duration, trace, |config| {
+    let profile = kind.fault_profile(seed, fault_duration);
+    simulate_clients(seed, kind, &*workload, &profile, trace, |config| {
         config.followed = followed;
         adjust(config);
     })
 }
 
-/// Like [`simulate`], with other clients on the cluster of a workload.
+/// Like [`simulate`], with other clients or faults on the cluster of a workload.
 pub fn simulate_clients(
     seed: u64,
     kind: WorkloadKind,
     workload: &dyn Workload,
-    fault_duration: Duration,
+    profile: &FaultProfile,
     trace: &EventTrace,
     adjust: impl FnOnce(&mut SimConfig),
 ) -> Result<RunSummary, RunFailure> {
-    let profile = kind.fault_profile(seed, fault_duration);
     catch_panics(|| {
         let mut sim = SimContext::new(seed, trace.clone());
         let mut config = SimConfig::random(&sim.rng);
@@ -387,6 +387,8 @@ pub fn simulate_clients(
         config.injected_crashes =
             Probability::percent([0, 10, 30][sim.rng.stream("ambushes").index(3)]);
         adjust(&mut config);
+        let is_brief = config.only_incident == Some(Incident::UnstartedMember);
+        let has_tenants = config.api == ApiVersion::V2;
         let mut cluster: Box<dyn SystemUnderTest> = if kind == WorkloadKind::Members {
             Box::new(MemberCluster::new(&mut sim, SimConfig { is_calm: is_calm(seed), ..config }))
         } else {
@@ -396,11 +398,11 @@ pub fn simulate_clients(
             WorkloadKind::Backup => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
             WorkloadKind::LongReads => 2 * long_reads::SNAPSHOT_LIFETIME,
-            WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
+            WorkloadKind::Operations | WorkloadKind::Members if !is_brief => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,
         };
         let with_tenants = WithTenants::new(workload);
-        let workload = if api == ApiVersion::V2 { &with_tenants } else { workload };
-        run_workload(&mut *cluster, &mut sim, workload, &profile, RECOVERY_TIME + expiry)
+        let workload = if has_tenants { &with_tenants } else { workload };
+        run_workload(&mut *cluster, &mut sim, workload, profile, RECOVERY_TIME + expiry)
     })
 }

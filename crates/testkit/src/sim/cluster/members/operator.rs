@@ -14,8 +14,8 @@ use kiva_scheduler::{Error, JoinRequest, RequestError};
 
 use super::process::MemberNetwork;
 use super::{ETCD_GROUP, MACHINES, SCHEDULER_GROUP};
-use crate::sim::cluster::SimConfig;
 use crate::sim::cluster::scheduler_member::member_name;
+use crate::sim::cluster::{Incident, SimConfig};
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
 /// Procedures in one run.
@@ -31,6 +31,7 @@ const CLOCK_ERROR_MS: i64 = 3 * 3_600_000;
 struct MemberOperator {
     network: MemberNetwork,
     rng: SimRng,
+    only_incident: Option<Incident>,
     /// Running voters, in random order.
     voters: Vec<Host>,
     /// Version of the key that each check writes.
@@ -40,13 +41,19 @@ struct MemberOperator {
 
 /// Founds a cluster and works on it.
 pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConfig) {
-    let SimConfig { is_calm, starts_wrong_directories, .. } = config;
-    // Only another member can notice a wrong directory.
-    let founders = if starts_wrong_directories { 3 } else { [1, 3][rng.index(2)] };
+    let SimConfig { is_calm, starts_wrong_directories, only_incident, .. } = config;
+    let founders = match only_incident {
+        Some(Incident::UnstartedMember) => 1,
+        Some(Incident::LostDirectory) => 3,
+        // Only another member can notice a wrong directory.
+        _ if starts_wrong_directories => 3,
+        _ => [1, 3][rng.index(2)],
+    };
     let voters = Vec::from_iter((1..=founders).map(Host::store));
     let mut operator = MemberOperator {
         network,
         rng,
+        only_incident,
         voters: voters.clone(),
         version: 0,
         timestamp: Timestamp::ZERO,
@@ -63,10 +70,19 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConf
         operator.start_alone_without_disk().await;
         operator.check_service().await;
     }
-    for _ in 0..PROCEDURES {
+    // A group that loses its majority is noticed only by a timeout, which should be short.
+    let count = if operator.insists_on(Incident::UnstartedMember) { 1 } else { PROCEDURES };
+    for _ in 0..count {
         operator.rng.shuffle(&mut operator.voters);
         let spare = (1..=MACHINES).map(Host::store).find(|it| !operator.voters.contains(it));
         match (operator.rng.index(8), operator.voters.len(), spare) {
+            _ if operator.insists_on(Incident::LostDirectory) => {
+                operator.voters.sort();
+                operator.lose_power().await;
+            }
+            (_, _, Some(host)) if operator.insists_on(Incident::UnstartedMember) => {
+                operator.add(host).await
+            }
             (0, 3.., _) => operator.lose_power().await,
             // A leader that hears no other clock in time goes on with its own.
             (1, 3.., _) if is_calm => operator.elect_wrong_clock().await,
@@ -82,6 +98,10 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConf
 }
 
 impl MemberOperator {
+    fn insists_on(&self, incident: Incident) -> bool {
+        self.only_incident == Some(incident)
+    }
+
     /// Adds a voter or a learner, which may never start, or die before its promotion.
     async fn add(&mut self, host: Host) {
         if self.rng.happens(Probability::percent(25)) {
@@ -92,7 +112,7 @@ impl MemberOperator {
             assert!(groups.is_none(), "a member has joined that nobody has added");
             self.switch_off(host).await;
         }
-        let is_learner = self.toss();
+        let is_learner = self.toss() && !self.insists_on(Incident::UnstartedMember);
         self.begin(if is_learner { "adds a learner" } else { "adds a voter" }, host);
         let request = JoinRequest {
             id: None,
@@ -105,7 +125,8 @@ impl MemberOperator {
         let announce = async || self.network.enrol(&address, None, request.clone()).await.ok();
         let announced = self.retry(announce).await.member;
         self.pause().await;
-        if self.rng.happens(Probability::percent(25)) {
+        if self.rng.happens(Probability::percent(25)) || self.insists_on(Incident::UnstartedMember)
+        {
             self.begin("never starts a member", host);
             self.check_service().await;
             return self.remove(host, announced).await;
@@ -177,7 +198,7 @@ impl MemberOperator {
     async fn lose_power(&mut self) {
         self.pause().await;
         let host = self.voters.remove(0);
-        let is_late = self.toss();
+        let is_late = self.toss() && !self.insists_on(Incident::LostDirectory);
         self.begin(if is_late { "starts a member late" } else { "loses a directory" }, host);
         self.switch_off(host).await;
         self.restart_voters().await;

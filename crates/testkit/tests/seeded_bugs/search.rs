@@ -1,14 +1,13 @@
-//! Tests the simulator itself: each run has a seeded bug, which the checks must find.
+//! Blind search: the ordinary workloads find each seeded bug too, given enough seeds.
 //!
 //! ```sh
-//! cargo test --profile sim -p kiva-testkit --features seeded-bugs --test seeded_bugs
+//! cargo test --profile sim -p kiva-testkit --test seeded_bugs -- --ignored --nocapture
 //! ```
-
-#![expect(clippy::print_stdout, reason = "reports the seed that finds each bug")]
 
 use std::fmt::Debug;
 use std::time::Duration;
 
+use kiva_base::flaw::SeededFlaws;
 use kiva_raftstore::flaw::{StoreFlaw, StoreFlaws};
 use kiva_testkit::sim::EventTrace;
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate};
@@ -81,23 +80,35 @@ fn find_bugs<F: Copy + Debug>(flaws: &[F], fails: impl Fn(F, u64) -> Option<Stri
 }
 
 #[test]
+#[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_stores_is_found() {
-    find_bugs(&StoreFlaw::ALL, |flaw, seed| {
-        let change = |config: &mut SimConfig| config.options.flaws = StoreFlaws::one(flaw);
+    // Only their stepped witnesses find these.
+    let stepped = [
+        StoreFlaw::StaleTermProposalsWait,
+        StoreFlaw::MergedWithoutTombstone,
+        StoreFlaw::SnapshotDuringSplit,
+        StoreFlaw::DeadStoreIgnored,
+        StoreFlaw::SplitReportedLate,
+        StoreFlaw::LeaderMemoryLost,
+    ];
+    let flaws = StoreFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
+    find_bugs(&Vec::from_iter(flaws), |flaw, seed| {
+        let change = |config: &mut SimConfig| config.options.flaws = StoreFlaws::seeded_with(flaw);
         failure(seed, workload_kind(flaw, seed), Duration::from_secs(20), change)
     });
 }
 
 /// Seeded bugs of transactions, each with a workload that uses the broken rule.
 #[test]
+#[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_transactions_is_found() {
     use kiva_txn::flaw::{TxnFlaw, plant};
     // This bug needs a message that arrives at one specific moment; the exhaustive test of two
     // transactions finds it.
     let flaws =
-        TxnFlaw::ALL.into_iter().filter(|flaw| *flaw != TxnFlaw::CheckedSecondaryNotRolledBack);
+        TxnFlaw::ALL.iter().copied().filter(|flaw| *flaw != TxnFlaw::CheckedSecondaryNotRolledBack);
     find_bugs(&flaws.collect::<Vec<_>>(), |flaw, seed| {
-        plant(Some(flaw));
+        plant(SeededFlaws::seeded_with(flaw));
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
             TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
@@ -113,19 +124,21 @@ fn every_seeded_bug_of_transactions_is_found() {
             _ => WorkloadKind::Bank,
         };
         let found = failure(seed, workload, Duration::from_secs(12), |_| {});
-        plant(None);
+        plant(SeededFlaws::NONE);
         found
     });
 }
 
 #[test]
+#[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_the_scheduler_is_found() {
     use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
     // These need zones, which only the placement model has.
     let in_model = [SchedulerFlaw::IsolationUnchecked, SchedulerFlaw::MergeIgnoresIsolation];
-    let flaws = SchedulerFlaw::ALL.into_iter().filter(|flaw| !in_model.contains(flaw));
+    let flaws = SchedulerFlaw::ALL.iter().copied().filter(|flaw| !in_model.contains(flaw));
     find_bugs(&Vec::from_iter(flaws), |flaw, seed| {
-        let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
+        let change =
+            |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::seeded_with(flaw);
         let (workload, seconds) = match flaw {
             SchedulerFlaw::UnjournaledImport
             | SchedulerFlaw::UnjournaledDeletion
@@ -143,48 +156,15 @@ fn every_seeded_bug_of_the_scheduler_is_found() {
     });
 }
 
-/// Seeded bugs of the scheduler's policies, in the placement model.
-#[test]
-fn every_seeded_bug_of_placement_is_found() {
-    use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
-    use kiva_testkit::placement::{Case, run};
-    let join = Case::from_name("join").expect("a known case");
-    // With this number the regions cannot be spread evenly, and a policy that insists on it moves
-    // them in vain.
-    let join = Case { regions: join.regions + 1, ..join };
-    let violation = |flaws| match run(&join, flaws) {
-        Err(violation) => Some(violation),
-        Ok(result) if result.settled_after.is_none() => {
-            Some("the cluster never settles".to_owned())
-        }
-        Ok(result) => (result.moved_bytes > 2 * result.minimum_bytes).then(|| {
-            format!("{} bytes moved, the minimum is {}", result.moved_bytes, result.minimum_bytes)
-        }),
-    };
-    assert_eq!(violation(SchedulerFlaws::NONE), None);
-    for flaw in [SchedulerFlaw::RemovalBeforeAddition, SchedulerFlaw::NoBalanceTolerance] {
-        let found = violation(SchedulerFlaws::one(flaw));
-        println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("not found: {flaw:?}")));
-    }
-    let merges = Case::from_name("merge").expect("a known case");
-    let requests = Case { merges: false, requests: 50, ..merges };
-    for (flaw, case) in [
-        (SchedulerFlaw::MergeIgnoresIsolation, merges),
-        (SchedulerFlaw::IsolationUnchecked, requests),
-    ] {
-        let found = run(&case, SchedulerFlaws::one(flaw)).err();
-        println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("not found: {flaw:?}")));
-    }
-}
-
 /// Seeded bugs of etcd's API.
 #[test]
+#[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_etcd_is_found() {
     use kiva_etcd::flaw::{EtcdFlaw, EtcdFlaws};
-    find_bugs(&EtcdFlaw::ALL, |flaw, seed| {
+    find_bugs(EtcdFlaw::ALL, |flaw, seed| {
         let change = |config: &mut SimConfig| {
             if let Some(options) = &mut config.etcd {
-                options.flaws = EtcdFlaws::one(flaw);
+                options.flaws = EtcdFlaws::seeded_with(flaw);
             }
         };
         failure(seed, WorkloadKind::Etcd, Duration::from_secs(20), change)

@@ -1,0 +1,140 @@
+//! Witnesses that are workloads, narrowed to the faults and settings that a bug needs.
+//!
+//! No seed is pinned, because every change moves the random draws. So at least half of all seeds
+//! should find the bug: `KIVA_WITNESS_SEEDS=20` prints how many of that number do.
+
+use std::time::Duration;
+
+use kiva_base::flaw::SeededFlaws;
+use kiva_etcd::flaw::EtcdFlaw;
+use kiva_testkit::seeded_bug::SeededBug;
+use kiva_testkit::sim::cluster::WorkloadKind::{self, *};
+use kiva_testkit::sim::cluster::{Incident, SimConfig, simulate_clients};
+use kiva_testkit::sim::faults::FaultTiming;
+use kiva_testkit::sim::{EventTrace, FaultProfile, LinkConditions, Probability};
+use kiva_testkit::witness::Witness;
+
+const SEEDS: u64 = 10;
+const FAULT_TIME: Duration = Duration::from_secs(15);
+
+/// Workload, its faults, and the settings that the seed does not choose.
+struct Narrowed(WorkloadKind, FaultProfile, fn(&mut SimConfig));
+
+impl Narrowed {
+    fn failure(&self, seed: u64, bug: Option<&dyn SeededBug>) -> Option<String> {
+        let Self(kind, faults, narrow) = self;
+        let adjust = |config: &mut SimConfig| {
+            narrow(config);
+            bug.inspect(|bug| bug.plant(config));
+        };
+        let trace = EventTrace::disabled();
+        let run = simulate_clients(seed, *kind, &*kind.workload(seed), faults, &trace, adjust);
+        kiva_txn::flaw::plant(SeededFlaws::NONE);
+        run.err().map(|failure| failure.0)
+    }
+}
+
+impl<F: SeededBug> Witness<F> for Narrowed {
+    fn finds(self, bug: F) -> bool {
+        let fails = |seed: &u64| self.failure(*seed, Some(&bug)).is_some();
+        if let Ok(count) = std::env::var("KIVA_WITNESS_SEEDS") {
+            let found = (0..count.parse().expect("a number")).filter(fails).count();
+            println!("{bug:?}: {found} of {count} seeds");
+        }
+        let Some(seed) = (0..SEEDS).find(fails) else { return false };
+        assert_eq!(self.failure(seed, None), None, "seed {seed} fails without the bug too");
+        true
+    }
+}
+
+fn calm() -> FaultProfile {
+    FaultProfile::none(FAULT_TIME)
+}
+
+fn partitions() -> FaultProfile {
+    FaultProfile { partitions: Some(FaultTiming::ms(500..1_000, 1_000..2_500)), ..calm() }
+}
+
+fn lossy_links() -> FaultProfile {
+    let poor_link_periods = Some(FaultTiming::ms(10..20, 5_000..6_000));
+    FaultProfile { poor_link_periods, poor_link: LinkConditions::LOSSY, ..calm() }
+}
+
+fn leader_transfers() -> FaultProfile {
+    FaultProfile { placement_changes: Some(FaultTiming::ms(50..300, 0..1)), ..calm() }
+}
+
+/// Removes the delays that would leave little work in a run.
+fn brisk(config: &mut SimConfig) {
+    config.stores = 3;
+    config.is_overloaded = false;
+    config.has_slow_tasks = false;
+    config.request_delays = Probability::NEVER;
+    config.task_stalls = Probability::NEVER;
+    config.injected_crashes = Probability::NEVER;
+}
+
+fn etcd(config: &mut SimConfig) -> &mut kiva_etcd::Options {
+    config.etcd.as_mut().expect("the workload uses etcd's API")
+}
+
+/// Makes watches read the history, one revision at a time.
+fn lagging_watches(config: &mut SimConfig) {
+    brisk(config);
+    etcd(config).ring_size = 1;
+    etcd(config).watch_step_size = 1;
+}
+
+fn short_logs(config: &mut SimConfig) {
+    brisk(config);
+    config.options.log_entries_max = 10;
+    config.options.log_gc_ticks = 1;
+    etcd(config).ring_size = 1 << 20;
+}
+
+fn tiny_entries(config: &mut SimConfig) {
+    brisk(config);
+    etcd(config).entry_size = 1;
+}
+
+fn delayed_proposals(config: &mut SimConfig) {
+    brisk(config);
+    config.request_delays = Probability::percent(10);
+    etcd(config).pipeline_delay = Duration::ZERO;
+    etcd(config).entry_size = 1 << 20;
+}
+
+fn only(config: &mut SimConfig, incident: Incident) {
+    brisk(config);
+    config.is_calm = true;
+    config.only_incident = Some(incident);
+}
+
+/// Lets other calls notice the new leader before a heartbeat does.
+fn deposed_scheduler(config: &mut SimConfig) {
+    only(config, Incident::DeposedLeader);
+    config.store_down = kiva_scheduler::ScheduleConfig::default().store_down;
+    config.heartbeat_interval = kiva_control::limits::STORE_HEARTBEAT_INTERVAL;
+}
+
+kiva_testkit::witnesses! {
+    EtcdFlaw::ProgressOvertakesEvents => Narrowed(Etcd, calm(), lagging_watches),
+    EtcdFlaw::DeleteAtCompactionSwept => Narrowed(Etcd, calm(), lagging_watches),
+    EtcdFlaw::CompactedWatchContinues => Narrowed(Etcd, calm(), lagging_watches),
+    EtcdFlaw::RevisionSplitInCatchUp => Narrowed(Etcd, calm(), lagging_watches),
+    EtcdFlaw::SnapshotSkipsEvents => Narrowed(Etcd, partitions(), short_logs),
+    EtcdFlaw::LocalLinearizableRead => Narrowed(Etcd, partitions(), brisk),
+    EtcdFlaw::UnknownWriteRetried => Narrowed(Etcd, lossy_links(), brisk),
+    EtcdFlaw::PartialRevisionKept => Narrowed(Etcd, leader_transfers(), tiny_entries),
+    EtcdFlaw::CompareMissesBatch => Narrowed(Etcd, calm(), brisk),
+    EtcdFlaw::BatchOvertakes => Narrowed(Etcd, calm(), delayed_proposals),
+    EtcdFlaw::RenewalIgnored => Narrowed(Etcd, calm(), brisk),
+    TxnFlaw::DeletionEntersNextKeyspace =>
+        Narrowed(Register, calm(), |config| config.api = kiva_kv::ApiVersion::V2),
+    StoreFlaw::StreamStaysOnOldMember => Narrowed(Operations, calm(), deposed_scheduler),
+    SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
+    SchedulerFlaw::DiscoveryBeforeIdentity =>
+        Narrowed(Members, calm(), |config| only(config, Incident::LostDirectory)),
+    SchedulerFlaw::UnstartedLearnerPromoted =>
+        Narrowed(Members, calm(), |config| only(config, Incident::UnstartedMember)),
+}
