@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # All nodes get a new binary, which turns out to be bad. They go back before the upgrade finishes.
 #
-# KIVA_OLD_BIN names the old binary; compat/upgrade leaves one in cargo's target directory.
+# KIVA_OLD_BIN names the old binary; compat/old-binary builds one.
 source "$(dirname "$0")/lib.sh"
 
 new="$kiva"

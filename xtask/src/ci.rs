@@ -1,18 +1,20 @@
-//! All checks that a change has to pass, in order.
+//! All checks that a change has to pass: the [steps], in several [lanes].
 //!
 //! The machine that guards the main branch runs this command, so a pass here is a pass there. Cheap
-//! steps come first, so that a misplaced comma is reported before ten minutes of tests. The step
-//! `test` is the README's `cargo test`, with more seeds; `processes` runs the binary of the same
-//! build.
+//! steps come first, so that a misplaced comma is reported before ten minutes of tests.
 //!
-//! `--full` adds the [slow steps](full), in several [lanes].
+//! `--full` adds the slow steps. It takes hours, so it leaves out what the [record] has for the
+//! same commit.
 
-mod full;
 mod lanes;
+mod programs;
+mod record;
 mod runtime;
+mod steps;
 
+use std::ffi::OsStr;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,21 +22,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use self::lanes::Lane;
-use crate::{licenses, tidy};
-
-/// The steps by name, in the order they run.
-const STEPS: [&str; 6] = ["fmt", "tidy", "licenses", "clippy", "test", "processes"];
-
-/// Lints every target. `--all-targets` alone leaves out the tests that `cargo test` does.
-const CLIPPY: &str = "clippy --locked --all-features --all-targets --test=* -- -D warnings";
-
-/// Runs the tests that start processes.
-const PROCESS_TESTS: &str =
-    "test --locked --no-fail-fast --test=cli --test=examples --test=failover --test=kill";
-
-/// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
-/// ten times as many in the same time, but takes longer than that to build.
-const SEEDS: &str = "25";
+use self::programs::{CHOSEN_BINARY, StepContext};
+use self::record::{Pass, PassRecord};
+use self::steps::{CiStep, STEPS, Tier};
 
 /// Environment variable with the time limit of a test program, in seconds.
 pub(crate) const TEST_TIMEOUT: &str = "KIVA_TEST_TIMEOUT_S";
@@ -42,127 +32,177 @@ pub(crate) const TEST_TIMEOUT: &str = "KIVA_TEST_TIMEOUT_S";
 /// Setting that gives a slow test program an hour.
 pub(crate) const SLOW_TEST_TIMEOUT: (&str, &str) = (TEST_TIMEOUT, "3600");
 
-/// Environment variable with the seed of all property tests.
-const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
-
-/// Environment variable with the number of tests that run at once.
-const TEST_THREADS: &str = "RUST_TEST_THREADS";
-
 #[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// Add the slow steps, from `doc` on
+    /// Add the slow steps, from `doc` on, and leave out those that have passed at this commit
     #[arg(long)]
     full: bool,
     /// Steps to run
-    #[arg(long, value_delimiter = ',', value_parser = all_steps())]
+    #[arg(long, value_delimiter = ',', value_parser = step_names())]
     only: Vec<String>,
     /// Steps to leave out
-    #[arg(long, value_delimiter = ',', value_parser = all_steps())]
+    #[arg(long, value_delimiter = ',', value_parser = step_names())]
     skip: Vec<String>,
     /// Continue after a failed step
     #[arg(long)]
     keep_going: bool,
+    /// Print each step with the commit at which it has last passed, and run nothing
+    #[arg(long, exclusive = true)]
+    status: bool,
+    /// Step that a lane has started this process for
+    #[arg(long, hide = true, exclusive = true, value_parser = step_names())]
+    execute: Option<String>,
 }
 
-fn all_steps() -> Vec<&'static str> {
-    [&STEPS[..], &full::STEPS].concat()
+fn step_names() -> Vec<&'static str> {
+    STEPS.iter().map(|step| step.name).collect()
 }
 
 impl Plan {
-    fn steps(&self) -> Vec<&'static str> {
-        let mut steps = if self.full || !self.only.is_empty() { all_steps() } else { STEPS.into() };
-        steps.retain(|step| self.only.is_empty() || self.only.iter().any(|name| name == step));
-        steps.retain(|step| self.skip.iter().all(|name| name != step));
-        steps
+    fn steps(&self) -> Vec<&'static CiStep> {
+        let is_wanted = |step: &&CiStep| match &self.only[..] {
+            [] => self.full || step.tier == Tier::Landing,
+            only => only.iter().any(|name| name == step.name),
+        };
+        let is_skipped = |step: &CiStep| self.skip.iter().any(|name| name == step.name);
+        STEPS.iter().filter(is_wanted).filter(|step| !is_skipped(step)).collect()
     }
 }
 
 /// Result of a step.
-struct StepReport {
-    step: &'static str,
-    passed: bool,
-    elapsed: Duration,
+#[derive(Clone, Copy)]
+enum Verdict {
+    Passed(Duration),
+    Failed(Duration),
+    PassedBefore,
+    /// Another step has failed.
+    NotRun,
 }
 
-impl StepReport {
-    /// Runs a step. One that cannot go on has failed, and `--keep-going` continues after it too.
-    fn of(step: &'static str, run: impl FnOnce() -> Result<bool>) -> Self {
-        let (result, elapsed) = timed(run);
-        let passed = result.unwrap_or_else(|error| {
-            println!("error: {error:#}");
-            false
-        });
-        Self { step, passed, elapsed }
-    }
-}
+struct StepReport(&'static CiStep, Verdict);
 
 impl fmt::Display for StepReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = if self.passed { "ok" } else { "FAILED" };
-        write!(f, "{:<13}{word:<8}{:>7.1} s", self.step, self.elapsed.as_secs_f64())
+        let Self(CiStep { name, budget, .. }, verdict) = self;
+        let (word, seconds) = match verdict {
+            Verdict::Passed(elapsed) => ("ok", elapsed.as_secs()),
+            Verdict::Failed(elapsed) => ("FAILED", elapsed.as_secs()),
+            Verdict::PassedBefore => return write!(f, "{name:<18}ok in an earlier run"),
+            Verdict::NotRun => return write!(f, "{name:<18}NOT RUN"),
+        };
+        let excess = if seconds > 60 * budget { "  over its budget" } else { "" };
+        write!(f, "{name:<18}{word:<7}{} of {budget:>2} min{excess}", minutes(seconds))
+    }
+}
+
+fn minutes(seconds: u64) -> String {
+    format!("{:>3}:{:02}", seconds / 60, seconds % 60)
+}
+
+/// State of a run, which its lanes share.
+struct CiRun<'a> {
+    root: &'a Path,
+    plan: &'a Plan,
+    xtask: PathBuf,
+    record: PassRecord,
+    /// Commit for which the results count, if any.
+    commit: Option<String>,
+    has_failed: AtomicBool,
+}
+
+impl CiRun<'_> {
+    /// Runs the chosen steps of a tier.
+    fn run_tier(&self, tier: Tier) -> Vec<StepReport> {
+        let steps = Vec::from_iter(self.plan.steps().into_iter().filter(|it| it.tier == tier));
+        let has_one_lane = steps.iter().all(|step| step.lane == steps[0].lane);
+        let run_lane = |lane: &Lane| {
+            let place = if has_one_lane { Lane::Foreground } else { *lane };
+            let own = steps.iter().filter(|step| step.lane == *lane);
+            Vec::from_iter(own.map(|step| StepReport(step, self.run_step(step, place))))
+        };
+        let mut reports = run_lane(&Lane::First);
+        reports.extend(runtime::map_at_once(&Lane::PARALLEL, run_lane).into_iter().flatten());
+        reports
+    }
+
+    fn run_step(&self, step: &'static CiStep, lane: Lane) -> Verdict {
+        let has_passed = |commit| self.record.has_passed(step.name, commit);
+        if self.plan.full && self.commit.as_deref().is_some_and(has_passed) {
+            return Verdict::PassedBefore;
+        }
+        if self.has_failed.load(Ordering::Relaxed) && !self.plan.keep_going {
+            return Verdict::NotRun;
+        }
+        let (result, elapsed) = timed(|| lane.run(self.root, &self.xtask, step.name));
+        let passed = result.inspect_err(|error| println!("error: {error:#}")).unwrap_or(false);
+        self.has_failed.fetch_or(!passed, Ordering::Relaxed);
+        let recorded = match self.commit.clone() {
+            Some(commit) if passed => {
+                self.record.on_pass(step.name, Pass { commit, seconds: elapsed.as_secs() })
+            }
+            Some(commit) => self.record.on_failure(step.name, &commit),
+            None => Ok(()),
+        };
+        if let Err(error) = recorded {
+            println!("warning: the result is not recorded: {error:#}");
+        }
+        let verdict = if passed { Verdict::Passed(elapsed) } else { Verdict::Failed(elapsed) };
+        println!("== {}\n", StepReport(step, verdict));
+        verdict
     }
 }
 
 /// Runs the steps of `plan`; false when one failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let has_failed = AtomicBool::new(false);
-    let in_turn = |lane: Lane, steps: &[&'static str]| {
-        let mut reports = Vec::new();
-        for step in steps {
-            if has_failed.load(Ordering::Relaxed) && !plan.keep_going {
-                break;
-            }
-            let report = StepReport::of(step, || lane.run(root, step));
-            println!("== {report}\n");
-            has_failed.fetch_or(!report.passed, Ordering::Relaxed);
-            reports.push(report);
-        }
-        reports
-    };
-    let (first, slow): (Vec<_>, _) = plan.steps().into_iter().partition(|it| STEPS.contains(it));
-    let (reports, elapsed) = timed(|| {
-        let mut reports = in_turn(Lane::Foreground, &first);
-        let lanes = lanes::assign(&slow);
-        let of_lanes = runtime::map_at_once(&lanes, |(lane, steps)| in_turn(*lane, steps));
-        reports.extend(of_lanes.into_iter().flatten());
-        reports
-    });
-    let passed = !has_failed.into_inner();
+    if let Some(step) = STEPS.iter().find(|step| plan.execute.as_deref() == Some(step.name)) {
+        return (step.run)(&StepContext { root, is_optimised: step.tier == Tier::Full });
+    }
+    let record = PassRecord::open(root)?;
+    if plan.status {
+        return print_status(&record).map(|()| true);
+    }
+    let commit = record.clean_commit()?.filter(|_| std::env::var_os(CHOSEN_BINARY).is_none());
+    if commit.is_none() {
+        println!("Results are not recorded with uncommitted changes, or with {CHOSEN_BINARY}.");
+    }
+    let xtask = std::env::current_exe()?;
+    let run = CiRun { root, plan, xtask, record, commit, has_failed: AtomicBool::new(false) };
+    let (reports, elapsed) = timed(|| [Tier::Landing, Tier::Full].map(|tier| run.run_tier(tier)));
     println!("== summary");
-    for report in reports.into_iter().chain([StepReport { step: "all", passed, elapsed }]) {
+    for report in reports.iter().flatten() {
         println!("   {report}");
     }
+    for name in &plan.skip {
+        println!("   {name:<18}SKIPPED");
+    }
+    let passed = !run.has_failed.into_inner() && (plan.skip.is_empty() || !forbids_skips());
+    let word = if passed { "ok" } else { "FAILED" };
+    println!("   {:<18}{word:<7}{}", "all", minutes(elapsed.as_secs()));
     Ok(passed)
 }
 
-fn run_step(root: &Path, step: &str) -> Result<bool> {
-    match step {
-        "fmt" => cargo(root, &["fmt", "--all", "--check"], &[]),
-        "tidy" => tidy::run(root),
-        "licenses" => licenses::run(root),
-        "clippy" => cargo(root, &Vec::from_iter(CLIPPY.split(' ')), &[]),
-        "test" => cargo_test(root, "test --locked --no-fail-fast", &[("KIVA_SIM_SEEDS", SEEDS)]),
-        "processes" => Ok(cargo(root, &["build", "--locked", "--examples"], &[])?
-            && cargo_test(root, PROCESS_TESTS, &[])?),
-        slow => full::run_step(root, slow),
+fn print_status(record: &PassRecord) -> Result<()> {
+    let current = record.clean_commit()?;
+    println!("{:<18}{:<9}{:<11}{:>6}", "step", "tier", "passed at", "time");
+    for CiStep { name, tier, .. } in STEPS {
+        let tier = if *tier == Tier::Full { "full" } else { "landing" };
+        let last = record.last_pass(name).map_or("never".into(), |Pass { commit, seconds }| {
+            let mark = if current.as_ref() == Some(&commit) { "  current" } else { "" };
+            format!("{commit:<11.8}{}{mark}", minutes(seconds))
+        });
+        println!("{name:<18}{tier:<9}{last}");
     }
+    Ok(())
 }
 
-/// Runs tests by a line of cargo's arguments.
-fn cargo_test(root: &Path, line: &str, environment: &[(&str, &str)]) -> Result<bool> {
-    // The same commit gets the same verdict. Without a seed, random inputs are new each time.
-    let seed = std::env::var(PROPERTY_SEED).unwrap_or_else(|_| "1".into());
-    // One more than cores, because tests with sockets and processes mostly wait.
-    let threads = (std::thread::available_parallelism()?.get() + 1).to_string();
-    let threads = std::env::var(TEST_THREADS).unwrap_or(threads);
-    let common = [(PROPERTY_SEED, &*seed), (TEST_THREADS, &threads), SLOW_TEST_TIMEOUT];
-    cargo(root, &Vec::from_iter(line.split(' ')), &[environment, &common].concat())
+/// Returns true if a check that cannot run has to fail, as in every step.
+pub(crate) fn forbids_skips() -> bool {
+    std::env::var("CI").is_ok_and(|value| value == "true")
 }
 
-/// Runs cargo in the workspace, its output going straight to the terminal.
-pub(crate) fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Result<bool> {
-    println!("   cargo {}", arguments.join(" "));
-    let mut command = Command::new(cargo_path());
+/// Returns a command that may start cargo.
+fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     // The outer cargo has described this package in variables. The build script of `ring` watches
     // them, and everything above it would be built again.
     for (name, _) in std::env::vars_os() {
@@ -171,7 +211,13 @@ pub(crate) fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)
             command.env_remove(&name);
         }
     }
-    let status = command
+    command
+}
+
+/// Runs cargo in the workspace, its output going straight to the terminal.
+pub(crate) fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Result<bool> {
+    println!("   cargo {}", arguments.join(" "));
+    let status = command(cargo_path())
         .args(arguments)
         .envs(environment.iter().copied())
         .current_dir(root)
@@ -207,23 +253,33 @@ mod tests {
         Ok(clap::Parser::try_parse_from([&["ci"], flags].concat())?)
     }
 
-    #[test]
-    fn without_flags_everything_runs_in_order() {
-        assert_eq!(parse(&[]).unwrap().steps(), STEPS);
+    fn steps(flags: &[&str]) -> Vec<&'static str> {
+        parse(flags).unwrap().steps().iter().map(|step| step.name).collect()
     }
 
     #[test]
-    fn only_and_skip_choose_among_the_steps() {
-        assert_eq!(parse(&["--only", "test,fmt"]).unwrap().steps(), ["fmt", "test"]);
-        let plan = parse(&["--skip", "clippy,doc", "--keep-going"]).unwrap();
-        assert_eq!(plan.steps(), ["fmt", "tidy", "licenses", "test", "processes"]);
-        assert!(plan.keep_going);
+    fn a_landing_has_the_official_clients_the_upgrade_and_the_seeded_bugs() {
+        let landing = steps(&[]);
+        for step in ["test", "rust", "go", "python", "java", "history", "upgrade", "seeded-bugs"] {
+            assert!(landing.contains(&step), "{step}");
+        }
+        assert!(!landing.contains(&"drills"));
     }
 
     #[test]
-    fn slow_steps_run_on_request() {
-        assert_eq!(parse(&["--full"]).unwrap().steps(), [&STEPS[..], &full::STEPS].concat());
-        assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps(), ["fmt", "drills"]);
+    fn the_budgets_of_a_landing_fit_into_an_hour() {
+        let landing = parse(&[]).unwrap().steps();
+        let budget = |lane| -> u64 {
+            landing.iter().filter(|step| step.lane == lane).map(|step| step.budget).sum()
+        };
+        assert!(Lane::PARALLEL.iter().all(|lane| budget(Lane::First) + budget(*lane) <= 60));
+    }
+
+    #[test]
+    fn flags_choose_among_the_steps() {
+        assert_eq!(steps(&["--full"]), step_names());
+        assert_eq!(steps(&["--only", "drills,test,fmt"]), ["fmt", "test", "drills"]);
+        assert_eq!(steps(&["--skip", "fmt,doc"]), steps(&[])[1..]);
     }
 
     #[test]

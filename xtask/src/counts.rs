@@ -11,7 +11,7 @@
 //! - Memory that a write finds in no cache: `lackey` on the bench `rounds` ([`lines`]).
 //! - Messages of a proposal: a test of `raftstore` in one thread, which fails when there are more.
 //!
-//! A count whose tool is missing on this machine is skipped, with a note.
+//! A count whose tool is missing on this machine is skipped, with a note; in `ci` it fails.
 
 mod lines;
 
@@ -100,7 +100,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     for row in rows.iter() {
         println!("{row}");
     }
-    Ok(passed && !rows.iter().any(Row::is_missed))
+    let has_gap = ci::forbids_skips() && rows.iter().any(|row| row.count.is_none());
+    Ok(passed && !has_gap && !rows.iter().any(Row::is_missed))
 }
 
 fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {

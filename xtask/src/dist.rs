@@ -1,5 +1,5 @@
 //! Build of the binary as it is packaged: with profile `dist`, slower to build and faster to run
-//! than `--release`. Every measurement uses it, and so does the full tier of the tests.
+//! than `--release`. Every measurement uses it.
 
 use std::path::{Path, PathBuf};
 

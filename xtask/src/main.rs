@@ -29,7 +29,7 @@ use self::measure::{age, backup, endure, figures, flood, scale, sustained};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run everything that a change has to pass: lints, tests with more seeds, and process tests
+    /// Run everything that a change has to pass: lints, tests, official clients, an upgrade
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
     Tidy,
