@@ -136,9 +136,11 @@ impl LockWaitQueues {
         // A position in another queue is dropped here, before the mutex is taken.
         let handle = handle.filter(|handle| handle.stored == stored);
         let mut state = self.state();
+        // A woken waiter of this key may have the lock by now. If not, it searches when it returns.
+        let is_current = |wait: &WaitFor| wait.key != key || !state.is_woken(&stored, wait.txn);
         let cycle = holders.iter().find_map(|&holder| {
             let own = WaitFor { txn, holder, key: key.clone(), tag: tag.clone() };
-            deadlock::find_cycle(&own, |txn| state.waits_of(txn).collect())
+            deadlock::find_cycle(&own, |txn| state.waits_of(txn).filter(is_current).collect())
         });
         if let Some(cycle) = cycle {
             drop(state);
@@ -306,6 +308,10 @@ impl LockWaitQueues {
 }
 
 impl State {
+    fn is_woken(&self, stored: &Bytes, txn: Timestamp) -> bool {
+        self.queues[stored].waiters.iter().any(|waiter| waiter.txn == txn && waiter.is_woken)
+    }
+
     fn wake_first(&mut self, key: &[u8]) -> Option<Waker> {
         self.queues.get_mut(key)?.waiters.front_mut()?.wake()
     }

@@ -165,3 +165,13 @@ fn a_key_is_kept_for_one_waiter_that_has_to_come_again() {
     wait(&waits, 5, 4, "k").keep_turn(later);
     assert!(is_kept(6, later));
 }
+
+/// The queue still names the former holder while the new one has not left it.
+#[test]
+fn a_woken_waiter_that_has_taken_the_lock_is_in_no_deadlock() {
+    let waits = LockWaitQueues::default();
+    let new_holder = wait(&waits, 4, 3, "k");
+    release(&waits, "k");
+    assert!(is_woken(&new_holder));
+    assert!(waits.enqueue(None, wait_request(3, 4, "k")).is_ok());
+}
