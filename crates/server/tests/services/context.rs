@@ -199,7 +199,7 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
         request.pessimistic_actions =
             vec![prewrite_request::PessimisticAction::DoPessimisticCheck.into()];
         request.for_update_ts_constraints =
-            vec![prewrite_request::ForUpdateTsConstraint { index: 0, expected_for_update_ts: 29 }];
+            vec![prewrite_request::ForUpdateTsConstraint { index: 0, expected_for_update_ts: 31 }];
     };
     let answer = prewrite("own", 30, another).await;
     assert!(!answer.errors[0].abort.is_empty(), "{answer:?}");

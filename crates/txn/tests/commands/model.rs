@@ -285,7 +285,9 @@ fn model_prewrite(model: &mut Model, request: &Prewrite, max_ts: Timestamp) -> S
     let (checks, writes): (Vec<_>, Vec<_>) =
         last.map(|(_, mutation)| mutation).partition(|it| it.op == MutationOp::CheckNotExists);
     let is_own = |key: &Key| model.get(key).is_some_and(|model| model.is_locked_by(txn));
-    let relies_on_checks = checks.iter().any(|check| !is_own(&check.key));
+    let must_stay_async =
+        matches!(request.mode, CommitMode::Async { .. }) && request.min_commit_ts.is_zero();
+    let relies_on_checks = !must_stay_async && checks.iter().any(|check| !is_own(&check.key));
     let mode = match &request.mode {
         CommitMode::Async { .. } if relies_on_checks => &CommitMode::TwoPhases,
         CommitMode::OnePhase if own.next().is_some() => &CommitMode::TwoPhases,
@@ -322,12 +324,14 @@ fn model_prewrite(model: &mut Model, request: &Prewrite, max_ts: Timestamp) -> S
             {
                 return StepResult::Refused("exists");
             }
-            MutationOp::CheckNotExists => continue,
+            MutationOp::CheckNotExists if !must_stay_async => continue,
             MutationOp::Put(value) | MutationOp::Insert(value) => {
                 (LockKind::Put, Some(value.clone()))
             }
             MutationOp::Delete => (LockKind::Delete, None),
-            MutationOp::Lock | MutationOp::SharedLock => (LockKind::Lock, None),
+            MutationOp::Lock | MutationOp::SharedLock | MutationOp::CheckNotExists => {
+                (LockKind::Lock, None)
+            }
         };
         if *mode == CommitMode::OnePhase {
             key.commits.insert(calculated, (txn, kind, value));
@@ -346,6 +350,9 @@ fn model_prewrite(model: &mut Model, request: &Prewrite, max_ts: Timestamp) -> S
     }
     if is_locked {
         return StepResult::Refused("locked");
+    }
+    if must_stay_async && *mode == CommitMode::TwoPhases {
+        return StepResult::Refused("abort");
     }
     *model = changed;
     if *mode == CommitMode::OnePhase { StepResult::Committed(calculated) } else { StepResult::Ok }
