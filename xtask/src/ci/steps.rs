@@ -66,27 +66,27 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("fmt", First, 1, |ci| ci.cargo("fmt --all --check")),
     landing("tidy", First, 1, |ci| tidy::run(ci.root)),
     landing("licenses", First, 1, |ci| licenses::run(ci.root)),
-    landing("lint", First, 3, |ci| ci.program(".ci/lint")),
+    landing("lint", First, 1, |ci| ci.program(".ci/lint")),
     // `--all-targets` alone leaves out the tests that `cargo test` does.
-    landing("clippy", First, 6, |ci| {
+    landing("clippy", First, 7, |ci| {
         ci.cargo("clippy --locked --all-features --all-targets --test=* -- -D warnings")
     }),
-    landing("build", First, 12, |ci| {
+    landing("build", First, 9, |ci| {
         ci.cargo(&format!("build --locked --examples {ALL_TESTS} {PROCESS_TESTS}"))
     }),
-    landing("build-clients", First, 5, |ci| {
+    landing("build-clients", First, 6, |ci| {
         Ok(ci.compat("build")? && ci.program("go -C compat/go vet ./...")?)
     }),
     landing("build-old", First, 5, |ci| ci.script(&format!("compat/old-binary {LAST_RELEASE}"))),
-    landing("test", Foreground, 12, |ci| {
+    landing("test", Foreground, 19, |ci| {
         ci.test("-- --skip witnesses::", &[("KIVA_SIM_SEEDS", SEEDS)])
     }),
-    landing("processes", Foreground, 12, |ci| {
+    landing("processes", Foreground, 8, |ci| {
         Ok(ci.cargo("build --locked --examples")? && ci.test(PROCESS_TESTS, &[])?)
     }),
-    landing("upgrade", Background, 5, |ci| ci.script(&format!("compat/upgrade {LAST_RELEASE}"))),
-    landing("history", Background, 3, |ci| ci.compat("history")),
-    landing("rust", Background, 5, |ci| ci.compat("rust")),
+    landing("upgrade", Background, 4, |ci| ci.script(&format!("compat/upgrade {LAST_RELEASE}"))),
+    landing("history", Background, 2, |ci| ci.compat("history")),
+    landing("rust", Background, 6, |ci| ci.compat("rust")),
     landing("go", Background, 2, |ci| ci.compat("go")),
     landing("python", Background, 2, |ci| ci.compat("python")),
     landing("java", Background, 2, |ci| ci.compat("java")),
