@@ -14,8 +14,9 @@ const LAST_RELEASE: &str = "1f956a59";
 /// Test programs that start processes.
 const PROCESS_TESTS: &str = "--test=cli --test=examples --test=failover --test=kill";
 
-/// Test programs that have witnesses of seeded bugs: all but those of doc comments.
-const ALL_TESTS: &str = "--tests --test=seeded_bugs";
+/// Selects all test programs, also those that `cargo test` leaves out. Cargo ignores `--test`
+/// beside `--tests` and `--all-targets`, so that takes two commands.
+const ALL_TESTS: [&str; 2] = ["--examples --tests", "--test=*"];
 
 /// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
 /// ten times as many in the same time, but takes longer than that to build.
@@ -72,7 +73,7 @@ pub(super) const STEPS: &[CiStep] = &[
         ci.cargo("clippy --locked --all-features --all-targets --test=* -- -D warnings")
     }),
     landing("build", First, 9, |ci| {
-        ci.cargo(&format!("build --locked --examples {ALL_TESTS} {PROCESS_TESTS}"))
+        all(ALL_TESTS, |targets| ci.cargo(&format!("build --locked {targets}")))
     }),
     landing("build-clients", First, 6, |ci| {
         Ok(ci.compat("build")? && ci.program("go -C compat/go vet ./...")?)
@@ -95,7 +96,7 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("short-workloads", Background, 2, |ci| ci.task("workloads --short")),
     landing("seeded-bugs", Idle, 25, |ci| {
         let of_raft = "-p kiva-raft --features=seeded-bugs --lib --test=model seeded_bugs";
-        all([of_raft, &format!("{ALL_TESTS} witnesses::")], |tests| ci.test(tests, &[]))
+        all([of_raft, "--tests witnesses::", "--test=seeded_bugs"], |tests| ci.test(tests, &[]))
     }),
     full("doc", First, 4, |ci| {
         let line = "doc --workspace --all-features --no-deps --locked";
