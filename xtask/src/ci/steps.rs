@@ -15,8 +15,8 @@ const LAST_RELEASE: &str = "1f956a59";
 const PROCESS_TESTS: &str = "--test=cli --test=examples --test=failover --test=kill";
 
 /// Selects all test programs, also those that `cargo test` leaves out. Cargo ignores `--test`
-/// beside `--tests` and `--all-targets`, so that takes two commands.
-const ALL_TESTS: [&str; 2] = ["--examples --tests", "--test=*"];
+/// beside `--tests` and `--all-targets`, so it needs a command of its own.
+const NAMED_TESTS: &str = "--test=*";
 
 /// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
 /// ten times as many in the same time, but takes longer than that to build.
@@ -68,12 +68,15 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("tidy", First, 1, |ci| tidy::run(ci.root)),
     landing("licenses", First, 1, |ci| licenses::run(ci.root)),
     landing("lint", First, 1, |ci| ci.program(".ci/lint")),
-    // `--all-targets` alone leaves out the tests that `cargo test` does.
     landing("clippy", First, 7, |ci| {
-        ci.cargo("clippy --locked --all-features --all-targets --test=* -- -D warnings")
+        all(["--all-targets", NAMED_TESTS], |targets| {
+            ci.cargo(&format!("clippy --locked --all-features {targets} -- -D warnings"))
+        })
     }),
     landing("build", First, 9, |ci| {
-        all(ALL_TESTS, |targets| ci.cargo(&format!("build --locked {targets}")))
+        all(["--examples --tests", NAMED_TESTS], |targets| {
+            ci.cargo(&format!("build --locked {targets}"))
+        })
     }),
     landing("build-clients", First, 6, |ci| {
         Ok(ci.compat("build")? && ci.program("go -C compat/go vet ./...")?)
