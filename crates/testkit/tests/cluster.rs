@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kiva_client::{ApiVersion, IsolationLevel};
-use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_clients};
+use kiva_testkit::sim::cluster::{Incident, SimConfig, WorkloadKind, simulate, simulate_clients};
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
 use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
@@ -387,7 +387,7 @@ fn the_cluster_survives_its_administrator() {
 fn the_members_survive_their_operator() {
     pass(0..seeds().div_ceil(5), WorkloadKind::Members);
     // Even seeds have no other faults.
-    let force = |config: &mut SimConfig| config.starts_wrong_directories = true;
+    let force = |config: &mut SimConfig| config.only_incident = Some(Incident::WrongDirectories);
     let runs = pass_with([0], WorkloadKind::Members, FAULT_TIME, force);
     for mistake in ["starts an older copy", "starts alone without a disk"] {
         assert!(fault_count(&runs, mistake) > 0, "nobody {mistake}");

@@ -24,6 +24,9 @@ pub enum Incident {
     LostDirectory,
     /// In `members`, a voter is added to a lone member, and never started.
     UnstartedMember,
+    /// In `members`, one member starts from an older copy, and one alone without its disk. Needs a
+    /// calm run.
+    WrongDirectories,
 }
 
 /// Configuration of a simulated cluster.
@@ -69,9 +72,7 @@ pub struct SimConfig {
     pub has_administrator: bool,
     /// The administrator causes the only faults, so the status has time to become right.
     pub is_calm: bool,
-    /// The operator of the members begins with both wrong directories. Needs a calm run.
-    pub starts_wrong_directories: bool,
-    /// Incident that takes the place of the random ones.
+    /// Incident that is certain to happen, before the random ones or in their place.
     pub only_incident: Option<Incident>,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
@@ -158,7 +159,6 @@ impl SimConfig {
             heartbeat_interval: Duration::from_secs(1),
             has_administrator: false,
             is_calm: false,
-            starts_wrong_directories: false,
             only_incident: None,
             splits: false,
             version_lifetime: None,

@@ -41,12 +41,11 @@ struct MemberOperator {
 
 /// Founds a cluster and works on it.
 pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConfig) {
-    let SimConfig { is_calm, starts_wrong_directories, only_incident, .. } = config;
+    let SimConfig { is_calm, only_incident, .. } = config;
     let founders = match only_incident {
         Some(Incident::UnstartedMember) => 1,
-        Some(Incident::LostDirectory) => 3,
-        // Only another member can notice a wrong directory.
-        _ if starts_wrong_directories => 3,
+        // Only another member can notice a lost or wrong directory.
+        Some(Incident::LostDirectory | Incident::WrongDirectories) => 3,
         _ => [1, 3][rng.index(2)],
     };
     let voters = Vec::from_iter((1..=founders).map(Host::store));
@@ -64,7 +63,7 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConf
         operator.switch_on(host).await;
     }
     operator.check_service().await;
-    if starts_wrong_directories {
+    if operator.insists_on(Incident::WrongDirectories) {
         operator.start_older_copy().await;
         operator.check_service().await;
         operator.start_alone_without_disk().await;
