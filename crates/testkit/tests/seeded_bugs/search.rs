@@ -4,13 +4,16 @@
 //! cargo test --profile sim -p kiva-testkit --test seeded_bugs -- --ignored --nocapture
 //! ```
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use kiva_base::flaw::SeededFlaws;
-use kiva_raftstore::flaw::{StoreFlaw, StoreFlaws};
+use kiva_etcd::flaw::EtcdFlaw;
+use kiva_raftstore::flaw::StoreFlaw;
+use kiva_scheduler::flaw::SchedulerFlaw;
+use kiva_testkit::seeded_bug::SeededBug;
 use kiva_testkit::sim::EventTrace;
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate};
+use kiva_txn::flaw::TxnFlaw;
 
 /// Maximum number of seeds per bug: some minutes.
 const SEEDS_MAX: u64 = 3_000;
@@ -47,27 +50,29 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
     }
 }
 
-/// Runs a seed, and returns the failure in one line.
-fn failure(
-    seed: u64,
-    workload_kind: WorkloadKind,
-    fault_time: Duration,
-    change: impl FnOnce(&mut SimConfig),
-) -> Option<String> {
-    let failure =
-        simulate(seed, workload_kind, fault_time, &EventTrace::with_limit(0), change).err()?;
+/// Runs a seed with a bug and so many seconds of faults, and returns the failure in one line.
+fn failure(bug: &dyn SeededBug, seed: u64, kind: WorkloadKind, seconds: u64) -> Option<String> {
+    let plant = |config: &mut SimConfig| bug.plant(config);
+    let run = simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::with_limit(0), plant);
+    kiva_txn::flaw::plant(SeededFlaws::NONE);
+    let failure = run.err()?;
     let failure = failure.0.lines().next().unwrap_or_default();
-    Some(format!("seed {seed}, {}: {failure}", workload_kind.name()))
+    Some(format!("seed {seed}, {}: {failure}", kind.name()))
 }
 
-/// Runs seeds until each bug is found; `KIVA_FLAW` selects a single bug.
-fn find_bugs<F: Copy + Debug>(flaws: &[F], fails: impl Fn(F, u64) -> Option<String>) {
+/// Runs seeds until each bug is found; `KIVA_FLAW` selects a single bug. `choose` returns the
+/// workload of a bug and a seed, with its seconds of faults.
+fn find_bugs<F: SeededBug + Copy>(flaws: &[F], choose: impl Fn(F, u64) -> (WorkloadKind, u64)) {
     std::panic::set_hook(Box::new(|_| {}));
     let chosen = std::env::var("KIVA_FLAW").ok();
     let is_chosen = |flaw: &&F| chosen.as_ref().is_none_or(|name| *name == format!("{flaw:?}"));
     let mut missed = Vec::new();
     for &flaw in flaws.iter().filter(is_chosen) {
-        match (0..SEEDS_MAX).find_map(|seed| fails(flaw, seed)) {
+        let fails = |seed| {
+            let (kind, seconds) = choose(flaw, seed);
+            failure(&flaw, seed, kind, seconds)
+        };
+        match (0..SEEDS_MAX).find_map(fails) {
             Some(failure) => println!("{flaw:?}: {failure}"),
             None => {
                 println!("{flaw:?}: not found");
@@ -92,23 +97,18 @@ fn every_seeded_bug_of_stores_is_found() {
         StoreFlaw::LeaderMemoryLost,
     ];
     let flaws = StoreFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
-    find_bugs(&Vec::from_iter(flaws), |flaw, seed| {
-        let change = |config: &mut SimConfig| config.options.flaws = StoreFlaws::seeded_with(flaw);
-        failure(seed, workload_kind(flaw, seed), Duration::from_secs(20), change)
-    });
+    find_bugs(&Vec::from_iter(flaws), |flaw, seed| (workload_kind(flaw, seed), 20));
 }
 
 /// Seeded bugs of transactions, each with a workload that uses the broken rule.
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_transactions_is_found() {
-    use kiva_txn::flaw::{TxnFlaw, plant};
     // This bug needs a message that arrives at one specific moment; the exhaustive test of two
     // transactions finds it.
     let flaws =
         TxnFlaw::ALL.iter().copied().filter(|flaw| *flaw != TxnFlaw::CheckedSecondaryNotRolledBack);
-    find_bugs(&flaws.collect::<Vec<_>>(), |flaw, seed| {
-        plant(SeededFlaws::seeded_with(flaw));
+    find_bugs(&flaws.collect::<Vec<_>>(), |flaw, _| {
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
             TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
@@ -123,36 +123,28 @@ fn every_seeded_bug_of_transactions_is_found() {
             TxnFlaw::ReservationsIgnored => WorkloadKind::Rivals,
             _ => WorkloadKind::Bank,
         };
-        let found = failure(seed, workload, Duration::from_secs(12), |_| {});
-        plant(SeededFlaws::NONE);
-        found
+        (workload, 12)
     });
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_the_scheduler_is_found() {
-    use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
     // These need zones, which only the placement model has.
     let in_model = [SchedulerFlaw::IsolationUnchecked, SchedulerFlaw::MergeIgnoresIsolation];
     let flaws = SchedulerFlaw::ALL.iter().copied().filter(|flaw| !in_model.contains(flaw));
-    find_bugs(&Vec::from_iter(flaws), |flaw, seed| {
-        let change =
-            |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::seeded_with(flaw);
-        let (workload, seconds) = match flaw {
-            SchedulerFlaw::UnjournaledImport
-            | SchedulerFlaw::UnjournaledDeletion
-            | SchedulerFlaw::UnrecordedJournalGap => (WorkloadKind::Backup, 6),
-            SchedulerFlaw::AddressBansStore => (WorkloadKind::Operations, 20),
-            SchedulerFlaw::DiscoveryBeforeIdentity
-            | SchedulerFlaw::UnstartedLearnerPromoted
-            | SchedulerFlaw::NewLeaderTrustsItsClock => (WorkloadKind::Members, 20),
-            SchedulerFlaw::RemovalBeforeAddition | SchedulerFlaw::NoBalanceTolerance => {
-                (WorkloadKind::Placement, 6)
-            }
-            _ => (WorkloadKind::Scheduler, 20),
-        };
-        failure(seed, workload, Duration::from_secs(seconds), change)
+    find_bugs(&Vec::from_iter(flaws), |flaw, _| match flaw {
+        SchedulerFlaw::UnjournaledImport
+        | SchedulerFlaw::UnjournaledDeletion
+        | SchedulerFlaw::UnrecordedJournalGap => (WorkloadKind::Backup, 6),
+        SchedulerFlaw::AddressBansStore => (WorkloadKind::Operations, 20),
+        SchedulerFlaw::DiscoveryBeforeIdentity
+        | SchedulerFlaw::UnstartedLearnerPromoted
+        | SchedulerFlaw::NewLeaderTrustsItsClock => (WorkloadKind::Members, 20),
+        SchedulerFlaw::RemovalBeforeAddition | SchedulerFlaw::NoBalanceTolerance => {
+            (WorkloadKind::Placement, 6)
+        }
+        _ => (WorkloadKind::Scheduler, 20),
     });
 }
 
@@ -160,13 +152,5 @@ fn every_seeded_bug_of_the_scheduler_is_found() {
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_etcd_is_found() {
-    use kiva_etcd::flaw::{EtcdFlaw, EtcdFlaws};
-    find_bugs(EtcdFlaw::ALL, |flaw, seed| {
-        let change = |config: &mut SimConfig| {
-            if let Some(options) = &mut config.etcd {
-                options.flaws = EtcdFlaws::seeded_with(flaw);
-            }
-        };
-        failure(seed, WorkloadKind::Etcd, Duration::from_secs(20), change)
-    });
+    find_bugs(EtcdFlaw::ALL, |_, _| (WorkloadKind::Etcd, 20));
 }
