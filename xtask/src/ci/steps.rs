@@ -109,6 +109,7 @@ pub(super) const STEPS: &[CiStep] = &[
         all(FEATURE_SETS, |set| ci.cargo(&format!("clippy --locked {set} -- -D warnings")))
     }),
     full("build-release", First, 12, |ci| ci.binary().map(|_| true)),
+    full("build-etcd", First, 15, |ci| ci.compat("etcd-build")),
     full("etcd", Background, 40, |ci| ci.compat("etcd")),
     full("release-clients", Background, 8, |ci| {
         all(["rust", "go", "python", "java", "history"], |part| ci.compat(part))
@@ -128,7 +129,7 @@ pub(super) const STEPS: &[CiStep] = &[
     full("limits", Foreground, 10, |ci| ci.task("limits")),
     full("workloads", Foreground, 15, |ci| {
         let go = |verb| ci.program(&format!("go -C compat/ycsb {verb}"));
-        Ok(all(["vet", "test"], go)? && ci.compat("etcd-build")? && ci.task("workloads")?)
+        Ok(all(["vet", "test"], go)? && ci.task("workloads")?)
     }),
     full("failover", Foreground, 10, |ci| ci.task("failover --rounds 2 --client both")),
     full("counts", Foreground, 20, |ci| ci.task("counts")),
