@@ -201,7 +201,7 @@ def main() -> int:
 
     missing = [name for name in names if name not in found]
     for name in missing:
-        advice = f"install Debian 12's etcd-server, or set {versions.READY}"
+        advice = f"on Debian 12 run `apt-get update`; elsewhere set {versions.READY}"
         print(f"migration: SKIPPED etcd {name}: {advice}")
     outcomes = matrix.outcomes.values()
     failed = sum(bool(it.failure) or (arguments.check_pause and it.is_slow()) for it in outcomes)

@@ -4,6 +4,7 @@ import functools
 import os
 import shutil
 import subprocess
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,8 +27,7 @@ class Version:
 def find(name: str, built: Path) -> Version | None:
     """Returns a version, which is built if necessary; None if it cannot be had."""
     if MODULES[name] is None:
-        installed = shutil.which("etcd")
-        etcd = _ready(name, "etcd") or (Path(installed) if installed else None)
+        etcd = _ready(name, "etcd") or _from_debian(built / name)
         # etcdutl is younger than 3.4.
         etcdutl = _program("3.5", "etcdutl", built)
     else:
@@ -46,6 +46,19 @@ def _ready(name: str, program: str) -> Path | None:
     if not folder:
         return None
     path = Path(folder, name, "bin", program).resolve()
+    return path if path.exists() else None
+
+
+def _from_debian(folder: Path) -> Path | None:
+    """Unpacks Debian's package. Installed, it would start a service on the port of other suites."""
+    path = folder / "usr/bin/etcd"
+    if not path.exists() and shutil.which("apt-get"):
+        with tempfile.TemporaryDirectory() as downloads:
+            download = ["apt-get", "-qq", "download", "etcd-server"]
+            subprocess.run(download, cwd=downloads, check=False)
+            for package in Path(downloads).glob("*.deb"):
+                folder.mkdir(parents=True, exist_ok=True)
+                subprocess.run(["dpkg-deb", "--extract", package, folder], check=True)
     return path if path.exists() else None
 
 
