@@ -50,9 +50,16 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
     }
 }
 
-/// Runs a seed with a bug and so many seconds of faults, and returns the failure in one line.
-fn failure(bug: &dyn SeededBug, seed: u64, kind: WorkloadKind, seconds: u64) -> Option<String> {
-    let plant = |config: &mut SimConfig| bug.plant(config);
+/// Runs a seed with so many seconds of faults, and returns the failure in one line.
+fn failure(
+    bug: Option<&dyn SeededBug>,
+    seed: u64,
+    kind: WorkloadKind,
+    seconds: u64,
+) -> Option<String> {
+    let plant = |config: &mut SimConfig| {
+        bug.inspect(|bug| bug.plant(config));
+    };
     let run = simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::with_limit(0), plant);
     kiva_txn::flaw::plant(SeededFlaws::NONE);
     let failure = run.err()?;
@@ -68,14 +75,18 @@ fn find_bugs<F: SeededBug + Copy>(flaws: &[F], choose: impl Fn(F, u64) -> (Workl
     let is_chosen = |flaw: &&F| chosen.as_ref().is_none_or(|name| *name == format!("{flaw:?}"));
     let mut missed = Vec::new();
     for &flaw in flaws.iter().filter(is_chosen) {
-        let fails = |seed| {
+        let run = |seed, bug: Option<&dyn SeededBug>| {
             let (kind, seconds) = choose(flaw, seed);
-            failure(&flaw, seed, kind, seconds)
+            failure(bug, seed, kind, seconds)
         };
-        match (0..SEEDS_MAX).find_map(fails) {
-            Some(failure) => println!("{flaw:?}: {failure}"),
-            None => {
-                println!("{flaw:?}: not found");
+        let found = (0..SEEDS_MAX).find_map(|seed| Some((seed, run(seed, Some(&flaw))?)));
+        let verdict = found.ok_or("not found".to_owned()).and_then(|(seed, failure)| {
+            run(seed, None).map_or(Ok(failure), |own| Err(format!("fails without the bug: {own}")))
+        });
+        match verdict {
+            Ok(failure) => println!("{flaw:?}: {failure}"),
+            Err(reason) => {
+                println!("{flaw:?}: {reason}");
                 missed.push(flaw);
             }
         }
