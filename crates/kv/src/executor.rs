@@ -284,7 +284,10 @@ impl Executor {
         move |error| {
             self.shared.slow_log.metrics.count_error(kind, &error);
             let reason = match error.of_engine() {
-                Some(cause) if cause.is_read_failure() => "the disk of this store fails to read",
+                // The official Python client takes a region error of a raw scan for an empty region.
+                Some(cause) if cause.is_read_failure() && kind != CommandKind::RawScan => {
+                    "the disk of this store fails to read"
+                }
                 Some(cause) if cause.is_damage() && self.is_replaceable(region) => {
                     "this replica has a damaged file, and is being replaced"
                 }

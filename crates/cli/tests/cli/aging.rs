@@ -190,10 +190,13 @@ fn read_errors_on_all_replicas_cost_no_key() {
 
     fs::write(&switch, "").unwrap();
     server.wait_for_log("Input/output error");
-    // The page cache may serve it.
-    let read = kiva(&["ctl", "--schedulers", &server.address, "--timeout=3", "raw", "get", "a/07"]);
+    let raw = ["ctl", "--schedulers", &server.address, "--timeout=3", "raw"];
+    let read = kiva(&[&raw[..], &["get", "a/07"]].concat());
+    let scan = kiva(&[&raw[..], &["scan", "--prefix", "a/"]].concat());
     fs::remove_file(&switch).unwrap();
+    // The page cache may serve them. A scan gets the failure itself, and not `ServerIsBusy`.
     assert!(read.code == Some(0) || read.stderr.contains("fails to read"), "{read:?}");
+    assert!(scan.code == Some(0) || scan.stderr.contains("Input/output error"), "{scan:?}");
 
     assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
     assert_eq!(voters(&server), before);
