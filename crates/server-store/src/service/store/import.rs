@@ -12,14 +12,14 @@ use kiva_kv::limits::UPLOAD_IDLE_MAX;
 use kiva_kv::{CommandContext, Error};
 use kiva_proto::import_sstpb::import_sst_server::{ImportSst, ImportSstServer};
 use kiva_proto::import_sstpb::write_request::Chunk;
-use kiva_proto::import_sstpb::{self as proto, *};
+use kiva_proto::import_sstpb::*;
 use kiva_proto::{codec, errorpb, kvrpcpb};
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_txn::{Duplicate, FindDuplicates};
 use prost::Message;
 use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::errors::to_status;
 use super::{Methods, StoreService};
@@ -53,18 +53,10 @@ impl ImportSst for ImportService {
         let Some(Chunk::Meta(meta)) = self.next_chunk(&mut requests).await? else {
             return Err(Status::invalid_argument("an upload begins with `meta`"));
         };
-        Ok(Response::new(match self.receive(upload_id(&meta)?, &mut requests).await? {
-            Ok(()) => WriteResponse { error: None, metas: vec![meta] },
-            // TiDB repeats an upload after this status, and never after an error in the response.
-            Err(Error::Region(busy @ RegionError::ServerIsBusy { .. })) => {
-                return Err(Status::resource_exhausted(busy.to_string()));
-            }
-            Err(error @ (Error::Region(_) | Error::Refused(_))) => {
-                let error = Some(proto::Error { message: error.to_string() });
-                WriteResponse { error, metas: Vec::new() }
-            }
-            Err(error) => return Err(to_status(&error)),
-        }))
+        // No error goes into the response: Java's client would not see it, and ingest nothing.
+        let received = self.receive(upload_id(&meta)?, &mut requests).await;
+        received.map_err(final_if_too_large)?.map_err(upload_status)?;
+        Ok(Response::new(WriteResponse { error: None, metas: vec![meta] }))
     }
 
     async fn ingest(&self, request: Request<IngestRequest>) -> Served<IngestResponse> {
@@ -161,6 +153,25 @@ impl ImportService {
             }
         }
         Ok(IngestResponse::default())
+    }
+}
+
+/// Converts the error of an upload. TiDB repeats an upload only after the first of these statuses.
+fn upload_status(error: Error) -> Status {
+    match error {
+        Error::Region(busy @ RegionError::ServerIsBusy { .. }) => {
+            Status::resource_exhausted(busy.to_string())
+        }
+        Error::Region(error) => Status::failed_precondition(error.to_string()),
+        error => to_status(&error),
+    }
+}
+
+/// Replaces `OUT_OF_RANGE`, after which TiDB would send the same message without end.
+fn final_if_too_large(status: Status) -> Status {
+    match status.code() {
+        Code::OutOfRange => Status::invalid_argument(status.message()),
+        _ => status,
     }
 }
 
