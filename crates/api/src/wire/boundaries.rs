@@ -28,13 +28,6 @@ pub fn mode_of_key(key: &Bytes) -> KeyMode {
     if is_encoded(key) { KeyMode::Txn } else { KeyMode::Raw }
 }
 
-/// Mode of a client, detected from the range that it looks up. Both kinds leave an unbounded end
-/// empty; a range without any key gets the form that both can read.
-pub fn mode_of_range(start: &Bytes, end: &Bytes) -> KeyMode {
-    let named = [start, end].into_iter().find(|key| !key.is_empty());
-    named.map_or(KeyMode::Txn, mode_of_key)
-}
-
 /// Region with its boundaries for a client of this mode.
 pub fn region_for(mode: KeyMode, region: &Region) -> metapb::Region {
     wire_region_for(mode, encode_region(region))
@@ -108,8 +101,5 @@ mod tests {
         let empty = Bytes::new();
         assert_eq!(mode_of_key(&encoded), KeyMode::Txn);
         assert_eq!((mode_of_key(&raw), mode_of_key(&empty)), (KeyMode::Raw, KeyMode::Raw));
-        assert_eq!(mode_of_range(&empty, &raw), KeyMode::Raw);
-        assert_eq!(mode_of_range(&encoded, &empty), KeyMode::Txn);
-        assert_eq!(mode_of_range(&empty, &empty), KeyMode::Txn);
     }
 }

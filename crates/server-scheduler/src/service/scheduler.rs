@@ -72,7 +72,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_api::wire::boundaries::{mode_of_key, mode_of_range};
+use kiva_api::wire::boundaries::mode_of_key;
 use kiva_base::api_version::KeyMode;
 use kiva_base::{StoreId, Timestamp};
 use kiva_control::answers::LeaderAnswers;
@@ -100,7 +100,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::cluster_status::StatusSource;
 use errors::header_error;
 use leader_streams::LeaderStreams;
-use regions::{covers, limit_from_wire, range_from_wire, report_for};
+use regions::{covers, limit_from_wire, mode_of_range, range_from_wire, report_for};
 
 /// Services of the scheduler during one term of leadership. Clones share the state.
 #[derive(Clone)]

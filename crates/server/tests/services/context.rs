@@ -346,12 +346,16 @@ async fn each_kind_of_client_can_read_its_boundaries() {
         };
         scheduler.scan_regions(request).await.unwrap().into_inner().region_metas
     };
-    let all = scan(Bytes::new(), Bytes::new(), 0).await;
+    let first = Key::from("").encode().0;
+    let all = scan(first.clone(), Bytes::new(), 0).await;
     assert!(all.iter().all(decodes), "{all:?}");
     assert_eq!(starts(&all), [&b""[..], &between, &last]);
-    assert_eq!(scan(Bytes::new(), Bytes::new(), 2).await, all[..2]);
+    assert_eq!(scan(first, Bytes::new(), 2).await, all[..2]);
+    assert_eq!(scan(Bytes::new(), between.clone(), 0).await, all[..2]);
     let raw = scan("user".into(), "v".into(), 0).await;
     assert_eq!(starts(&raw), [&b""[..], b"user:1042", b"user:1049"]);
+    let cached_by_java = scan(Bytes::new(), Bytes::new(), 0).await;
+    assert_eq!(cached_by_java[..3], raw);
 
     // Boundaries in the errors of a store have the same form.
     let stale = Some(context);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_api::wire::boundaries::{bound_for, has_keys_of, wire_region_for};
+use kiva_api::wire::boundaries::{bound_for, has_keys_of, mode_of_key, wire_region_for};
 use kiva_base::KeyRange;
 use kiva_base::api_version::KeyMode;
 use kiva_proto::pdpb::{GetRegionResponse, Region};
@@ -75,6 +75,12 @@ impl SchedulerService {
 pub(super) fn report_for(mode: KeyMode, report: &RegionHeartbeat) -> Region {
     let converted = wire::heartbeat_to_wire(report);
     Region { region: converted.region.map(|region| wire_region_for(mode, region)), ..converted }
+}
+
+/// Mode of a client, detected from the range that it looks up. Both kinds leave an unbounded end
+/// empty, but only a raw client the start too: Java's does so to fill its cache.
+pub(super) fn mode_of_range(start: &Bytes, end: &Bytes) -> KeyMode {
+    mode_of_key(if start.is_empty() { end } else { start })
 }
 
 /// Range of a request; an inverted one is empty.
