@@ -174,6 +174,23 @@ final class Client {
         });
     }
 
+    /** A new session loads all regions, and the keys of these have the same first eight bytes. */
+    private static void scanAfterSplits(String address, TiConfiguration configuration)
+            throws Exception {
+        Process split = new ProcessBuilder(System.getenv("KIVA_BIN"), "ctl", "--timeout", "60",
+                "--schedulers", address, "region", "split", "regions/b", "regions/d").start();
+        equal(split.waitFor(), 0);
+        try (TiSession session = TiSession.create(configuration)) {
+            RawKVClient client = session.createRawClient();
+            List<ByteString> keys = keys("regions/a regions/b regions/c regions/d regions/e");
+            try (TiSession other = TiSession.create(configuration)) {
+                RawKVClient writer = other.createRawClient();
+                keys.forEach(key -> writer.put(key, key));
+            }
+            equal(client.scanPrefix(bytes("regions/")).stream().map(KvPair::getKey).toList(), keys);
+        }
+    }
+
     private static long now(TiSession session) {
         return session.getTimestamp().getVersion();
     }
@@ -221,6 +238,7 @@ final class Client {
                 equal(client.get(bytes("both/t"), now(session)), bytes("txn"));
             });
         }
+        check("raw: a new session scans all regions", () -> scanAfterSplits(address, rawKeys));
         System.out.println("java: " + passed + " passed, " + failed + " failed");
         // Threads of the client would keep the process alive.
         System.exit(failed == 0 ? 0 : 1);
