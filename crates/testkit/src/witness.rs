@@ -55,6 +55,13 @@ impl<F: Any, T: Fn() + UnwindSafe> Witness<F> for T {
     }
 }
 
+/// Several test functions, each of which has to fail.
+impl<F: Any + Copy, const N: usize> Witness<F> for [fn(); N] {
+    fn finds(self, bug: F) -> bool {
+        self.into_iter().all(|test| test.finds(bug))
+    }
+}
+
 /// Returns the bug of this layer that the running test is to find, if any.
 pub fn active<F: Any + Copy + PartialEq>() -> SeededFlaws<F> {
     let bug = ACTIVE.with_borrow(|bug| bug.downcast_ref().copied());

@@ -119,5 +119,9 @@ fn an_early_write_is_answered_when_the_leader_has_it() {
 }
 
 kiva_testkit::witnesses! {
-    StoreFlaw::LeaderMemoryLost => the_next_leader_has_the_in_memory_state_of_the_last_one,
+    StoreFlaw::LeaderMemoryLost => [
+        the_next_leader_has_the_in_memory_state_of_the_last_one,
+        both_halves_of_a_split_have_the_in_memory_state,
+        a_merge_takes_over_the_in_memory_state,
+    ],
 }

@@ -451,5 +451,9 @@ kiva_testkit::witnesses! {
     StoreFlaw::SplitBeforeMergeCleanup => a_store_that_missed_the_merge_catches_up,
     StoreFlaw::MergeSourceRemovedEarly => a_member_of_a_merge_ignores_that_its_region_is_replaced,
     StoreFlaw::MergeStateReused => a_replica_that_was_prepared_for_an_earlier_merge_does_not_count,
-    StoreFlaw::MergedWithoutTombstone => a_store_replaced_during_the_merge_is_cleared,
+    StoreFlaw::MergedWithoutTombstone => [
+        a_store_replaced_during_the_merge_is_cleared,
+        a_store_that_gets_a_new_peer_drops_the_old_source,
+        a_learner_that_missed_its_removal_and_a_merge_is_cleared,
+    ],
 }
