@@ -22,7 +22,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use self::lanes::Lane;
-use self::programs::{CHOSEN_BINARY, StepContext};
+use self::programs::StepContext;
 use self::record::{Pass, PassRecord};
 use self::steps::{CiStep, STEPS, Tier};
 
@@ -127,7 +127,8 @@ impl CiRun<'_> {
 
     fn run_step(&self, step: &'static CiStep, lane: Lane) -> Verdict {
         let has_passed = |commit| self.record.has_passed(step.name, commit);
-        if self.plan.full && self.commit.as_deref().is_some_and(has_passed) {
+        // The record outlives the target directory, so a build always runs.
+        if self.plan.full && !step.is_build() && self.commit.as_deref().is_some_and(has_passed) {
             return Verdict::PassedBefore;
         }
         if self.has_failed.load(Ordering::Relaxed) && !self.plan.keep_going {
@@ -161,9 +162,13 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     if plan.status {
         return print_status(&record).map(|()| true);
     }
-    let commit = record.clean_commit()?.filter(|_| std::env::var_os(CHOSEN_BINARY).is_none());
-    if commit.is_none() {
-        println!("Results are not recorded with uncommitted changes, or with {CHOSEN_BINARY}.");
+    let mut commit = record.clean_commit()?;
+    let mut variables = std::env::vars_os().map(|(name, _)| name.display().to_string());
+    if let Some(name) = variables.find(|name| changes_checks(name)) {
+        println!("Results are not recorded, because {name} is set.");
+        commit = None;
+    } else if commit.is_none() {
+        println!("Results are not recorded with uncommitted changes.");
     }
     let xtask = std::env::current_exe()?;
     let run = CiRun { root, plan, xtask, record, commit, has_failed: AtomicBool::new(false) };
@@ -179,6 +184,11 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let word = if passed { "ok" } else { "FAILED" };
     println!("   {:<18}{word:<7}{}", "all", minutes(elapsed.as_secs()));
     Ok(passed)
+}
+
+/// Returns true if an environment variable may narrow a step, or give it another binary to test.
+fn changes_checks(variable: &str) -> bool {
+    variable.starts_with("KIVA_") && ![TEST_TIMEOUT, "KIVA_ETCD_BINARIES"].contains(&variable)
 }
 
 fn print_status(record: &PassRecord) -> Result<()> {
@@ -280,6 +290,12 @@ mod tests {
         assert_eq!(steps(&["--full"]), step_names());
         assert_eq!(steps(&["--only", "drills,test,fmt"]), ["fmt", "test", "drills"]);
         assert_eq!(steps(&["--skip", "fmt,doc"]), steps(&[])[1..]);
+    }
+
+    #[test]
+    fn a_run_with_another_binary_or_a_single_bug_does_not_count() {
+        assert!(["KIVA_BIN", "KIVA_OLD_BIN", "KIVA_FLAW"].into_iter().all(changes_checks));
+        assert!(![TEST_TIMEOUT, "CARGO_TARGET_DIR"].into_iter().any(changes_checks));
     }
 
     #[test]

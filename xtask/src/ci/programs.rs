@@ -10,7 +10,7 @@ use super::{SLOW_TEST_TIMEOUT, cargo, command};
 use crate::{Task, compat};
 
 /// Environment variable with a binary to test in place of this checkout's.
-pub(super) const CHOSEN_BINARY: &str = "KIVA_BIN";
+const CHOSEN_BINARY: &str = "KIVA_BIN";
 
 /// Environment variable with the seed of all property tests.
 const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";

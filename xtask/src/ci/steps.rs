@@ -55,6 +55,12 @@ pub(super) struct CiStep {
     pub(super) run: Action,
 }
 
+impl CiStep {
+    pub(super) fn is_build(&self) -> bool {
+        self.name.starts_with("build")
+    }
+}
+
 const fn landing(name: &'static str, lane: Lane, budget: u64, run: Action) -> CiStep {
     CiStep { name, tier: Tier::Landing, lane, budget, run }
 }
