@@ -135,7 +135,7 @@ pub(super) const STEPS: &[CiStep] = &[
     full("limits", Foreground, 10, |ci| ci.task("limits")),
     full("workloads", Foreground, 15, |ci| {
         let go = |verb| ci.program(&format!("go -C compat/ycsb {verb}"));
-        Ok(all(["vet", "test"], go)? && ci.task("workloads")?)
+        Ok(all(["vet", "test"], go)? && ci.compat("etcd-build")? && ci.task("workloads")?)
     }),
     full("failover", Foreground, 10, |ci| ci.task("failover --rounds 2 --client both")),
     full("counts", Foreground, 20, |ci| ci.task("counts")),
