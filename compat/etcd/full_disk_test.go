@@ -20,7 +20,11 @@ func TestFullDisk(t *testing.T) {
 	disk := t.TempDir()
 	mount := "mount -t tmpfs -o size=600m tmpfs " + disk
 	if output, err := exec.Command("unshare", "-Urm", "sh", "-c", mount).CombinedOutput(); err != nil {
-		t.Skipf("needs user namespaces: %v %s", err, output)
+		stop := t.Skipf
+		if os.Getenv("CI") == "true" {
+			stop = t.Fatalf
+		}
+		stop("needs user namespaces: %v %s", err, output)
 	}
 	wrapper := filepath.Join(t.TempDir(), "etcd")
 	script := fmt.Sprintf("#!/bin/sh\nexec unshare -Urm sh -c '%s && exec \"$0\" \"$@\"' '%s' \"$@\"\n",
