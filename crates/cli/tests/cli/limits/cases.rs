@@ -127,7 +127,8 @@ cases! {
     "10 s of silence if others wait", "three of 15 MiB but the last byte", Plain, "waited 10 s",
         |client| {
             let request = |body| grpc(BATCH_GET, body);
-            client.unfinished(Store, (3, 1, 1), request, cut_message(15 * MIB)).await
+            // Two get memory. Once either is ended, nobody waits for the other.
+            client.unfinished(Store, (3, 1, 2), request, cut_message(15 * MIB)).await
         };
     "share of responses", "300 unread scans of 3 MB", Plain, "wait",
         |client| unread_scans(client).await;
