@@ -72,8 +72,13 @@ impl StepContext<'_> {
 
     /// Runs a part of `compat/run`.
     pub(super) fn compat(&self, part: &str) -> Result<bool> {
-        let mut run = self.with_binaries(&format!("compat/run {part}"))?;
-        passes(run.env("CARGO_TARGET_DIR", compat::target_dir(self.root)?.join("compat")))
+        passes(&mut self.compat_part(part)?)
+    }
+
+    /// Runs its part `grpc`, with an example that the workspace has built already.
+    pub(super) fn grpc(&self) -> Result<bool> {
+        let proxy = self.build("--example proxy", "debug/examples/proxy")?;
+        passes(self.compat_part("grpc")?.env("KIVA_PROXY_BIN", proxy))
     }
 
     /// Runs another task of this program on the binary.
@@ -101,6 +106,12 @@ impl StepContext<'_> {
     fn build(&self, flags: &str, path: &str) -> Result<PathBuf> {
         ensure!(self.cargo(&format!("build --locked {flags}"))?, "the build of {path} failed");
         Ok(compat::target_dir(self.root)?.join(path))
+    }
+
+    fn compat_part(&self, part: &str) -> Result<Command> {
+        let mut run = self.with_binaries(&format!("compat/run {part}"))?;
+        run.env("CARGO_TARGET_DIR", compat::target_dir(self.root)?.join("compat"));
+        Ok(run)
     }
 
     fn with_binaries(&self, line: &str) -> Result<Command> {

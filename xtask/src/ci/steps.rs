@@ -122,7 +122,7 @@ pub(super) const STEPS: &[CiStep] = &[
     }),
     full("killed", Background, 5, |ci| ci.compat("killed")),
     full("shipped", Background, 5, |ci| ci.compat("shipped")),
-    full("grpc", Background, 3, |ci| ci.compat("grpc")),
+    full("grpc", Background, 3, |ci| ci.grpc()),
     full("s3", Background, 5, |ci| ci.compat("s3")),
     full("browser", Background, 2, |ci| ci.compat("browser")),
     full("helm", Background, 15, |ci| ci.compat("helm")),
