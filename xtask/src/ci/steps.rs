@@ -114,30 +114,30 @@ pub(super) const STEPS: &[CiStep] = &[
     full("features", First, 5, |ci| {
         all(FEATURE_SETS, |set| ci.cargo(&format!("clippy --locked {set} -- -D warnings")))
     }),
-    full("build-release", First, 12, |ci| ci.binary().map(|_| true)),
-    full("build-etcd", First, 15, |ci| ci.compat("etcd-build")),
-    full("etcd", Background, 40, |ci| ci.compat("etcd")),
-    full("release-clients", Background, 8, |ci| {
+    full("build-release", First, 20, |ci| ci.binary().map(|_| true)),
+    full("build-etcd", First, 10, |ci| ci.compat("etcd-build")),
+    full("etcd", Background, 16, |ci| ci.compat("etcd")),
+    full("release-clients", Background, 10, |ci| {
         all(["rust", "go", "python", "java", "history"], |part| ci.compat(part))
     }),
     full("killed", Background, 5, |ci| ci.compat("killed")),
-    full("shipped", Background, 5, |ci| ci.compat("shipped")),
+    full("shipped", Background, 8, |ci| ci.compat("shipped")),
     full("grpc", Background, 3, |ci| ci.grpc()),
-    full("s3", Background, 5, |ci| ci.compat("s3")),
-    full("browser", Background, 2, |ci| ci.compat("browser")),
+    full("s3", Background, 3, |ci| ci.compat("s3")),
+    full("browser", Background, 3, |ci| ci.compat("browser")),
     full("helm", Background, 15, |ci| ci.compat("helm")),
     full("release-packages", Foreground, 2, |ci| ci.check("packaging/check")),
-    full("migration", Foreground, 20, |ci| ci.compat("migration --check-pause")),
-    full("all-upgrades", Foreground, 20, |ci| {
+    full("migration", Foreground, 16, |ci| ci.compat("migration --check-pause")),
+    full("all-upgrades", Foreground, 35, |ci| {
         all(RELEASES, |commit| ci.script(&format!("compat/upgrade {commit}")))
     }),
-    full("drills", Foreground, 15, |ci| ci.drills(RELEASES[0])),
+    full("drills", Foreground, 18, |ci| ci.drills(RELEASES[0])),
     full("limits", Foreground, 10, |ci| ci.task("limits")),
     full("workloads", Foreground, 15, |ci| {
         let go = |verb| ci.program(&format!("go -C compat/ycsb {verb}"));
         Ok(all(["vet", "test"], go)? && ci.compat("etcd-build")? && ci.task("workloads")?)
     }),
-    full("failover", Foreground, 10, |ci| ci.task("failover --rounds 2 --client both")),
+    full("failover", Foreground, 22, |ci| ci.task("failover --rounds 2 --client both")),
     full("counts", Foreground, 20, |ci| ci.task("counts")),
     full("simulations", Idle, 90, |ci| {
         let tests = "--profile=sim -p kiva-testkit --test=cluster --test=stress";
