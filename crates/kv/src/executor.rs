@@ -284,7 +284,7 @@ impl Executor {
         move |error| {
             self.shared.slow_log.metrics.count_error(kind, &error);
             let reason = match error.of_engine() {
-                // The official Python client takes a region error of a raw scan for an empty region.
+                // Python's official client takes a region error in a raw scan for no keys.
                 Some(cause) if cause.is_read_failure() && kind != CommandKind::RawScan => {
                     "the disk of this store fails to read"
                 }
