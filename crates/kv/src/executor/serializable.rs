@@ -166,7 +166,11 @@ impl WriteCommand for SerializablePrewrite {
         decided: Outcome<Self::Reply>,
     ) -> Outcome<Self::Reply> {
         // A repetition succeeds without a write. The newer record may be its own.
-        if decided.reply.is_ok() && decided.batch.is_empty() {
+        let is_repetition = decided.reply.is_ok() && decided.batch.is_empty();
+        // Clients take a conflict as proof that no earlier attempt has committed. Below the GC
+        // watermark its record may be gone.
+        let errors = decided.reply.as_ref().map_err(Vec::as_slice);
+        if is_repetition || matches!(errors, Err([KeyError::TooOld { .. }])) {
             return decided;
         }
         Outcome::refused(vec![KeyError::Conflict {

@@ -139,6 +139,22 @@ fn a_loser_locks_nothing_even_if_some_of_its_reads_are_elsewhere() {
     assert_eq!(exists(&store, "b", 30), Ok(false));
 }
 
+/// A conflict would prove to the client that the first attempt, whose answer was lost, has failed.
+#[test]
+fn a_repetition_below_the_gc_watermark_is_too_old_and_no_conflict() {
+    let store = leader();
+    let request = serializable(&[single("a")], "b", 20);
+    assert_eq!(commit(&store, request.clone()), CommittedAt(21));
+    write_keys(&store, &["a", "b"], 30);
+    let router = store.executor.router();
+    let watermark = Timestamp(40);
+    router.gc_watermark().raise(watermark, &**router.engine()).expect("memory");
+    let garbage = kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL, watermark);
+    router.engine().write(&garbage.expect("valid records").batch).expect("memory");
+    let too_old = KeyError::TooOld { as_of: Timestamp(20) };
+    assert_eq!(store.write(request).expect("the store works"), Err(vec![too_old]));
+}
+
 /// Otherwise each loser would send the next transaction into two phases, and make it a loser too.
 #[test]
 fn the_rollback_of_a_rival_does_not_prevent_the_commit() {
