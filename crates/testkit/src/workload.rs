@@ -6,6 +6,7 @@
 //!
 //! | workload | clients | invariant |
 //! |---|---|---|
+//! | `swarm` | use all transactional features on a few keys | a replay of the commit log |
 //! | [`register`] | read, write and compare-and-swap a few keys | every key is linearizable |
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
@@ -56,6 +57,8 @@ pub mod register;
 pub mod rivals;
 pub mod scheduler;
 #[cfg(feature = "cluster")]
+pub mod swarm;
+#[cfg(feature = "cluster")]
 pub mod tenants;
 #[cfg(feature = "cluster")]
 mod wrong_clock;
@@ -79,6 +82,7 @@ pub use register::Register;
 pub use scheduler::SchedulerWorkload;
 
 use crate::check::Value;
+use crate::check::commit_log::CommitLog;
 use crate::sim::SimRng;
 
 /// Backoff between attempts of an operation that must succeed in the end.
@@ -239,6 +243,11 @@ pub trait Workload: Send + Sync {
 
     /// Returns the progress of the clients, if each must commit within a bound after the faults.
     fn liveness(&self) -> Option<&liveness::Liveness> {
+        None
+    }
+
+    /// Returns the log in which the cluster is to record the versions of the workload's keys.
+    fn commit_log(&self) -> Option<CommitLog> {
         None
     }
 

@@ -151,7 +151,11 @@ impl<'a> Versions<'a> {
 
 impl WriteOp {
     /// Returns the new value; `None` after an overflow, or if the old value is no number.
-    fn evaluate(&self, old: Option<&Value>, commit_ts: Timestamp) -> Option<Option<Value>> {
+    pub(super) fn evaluate(
+        &self,
+        old: Option<&Value>,
+        commit_ts: Timestamp,
+    ) -> Option<Option<Value>> {
         let number_or = |absent: i64| match old {
             Some(old) => std::str::from_utf8(old).ok()?.parse().ok(),
             None => Some(absent),

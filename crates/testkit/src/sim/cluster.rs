@@ -20,6 +20,7 @@ mod administrator;
 mod bulk;
 mod client;
 mod client_ports;
+mod commit_recorder;
 mod config;
 mod control_ports;
 mod crash_injection;
@@ -48,6 +49,7 @@ mod scheduler_member;
 mod single_key_txn;
 mod startup;
 mod store_checks;
+mod swarm_setup;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -58,9 +60,11 @@ use kiva_base::{Clock, IgnorePoison, Moment, RegionId, StoreId};
 
 pub use self::config::{Incident, SimConfig};
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
+pub use self::swarm_setup::simulate_swarm;
 
 use self::client::SimClient;
 use self::client_ports::SimPorts;
+use self::commit_recorder::CommitRecorder;
 use self::crash_injection::CrashInjector;
 use self::handle::ClusterHandle;
 use self::invariants::InvariantChecker;
@@ -157,6 +161,7 @@ impl SimCluster {
         let keeps_voters = config.scheduler_places && !config.has_administrator;
         // So does a damaged one, but only one at a time.
         let voters_min = REPLICAS - usize::from(config.damages_files());
+        let recorder = config.commit_log.clone().map(|log| CommitRecorder::new(log, config.api));
         Self {
             rng: sim.rng.stream("world"),
             time: sim.time.clone(),
@@ -174,7 +179,7 @@ impl SimCluster {
             replies: Replies::default(),
             running_commands: BTreeMap::new(),
             backup_location: None,
-            invariants: InvariantChecker::new(config.garbage_filter()),
+            invariants: InvariantChecker::new(config.garbage_filter(), recorder),
             last_stream: 0,
             crash_injector: CrashInjector::new(
                 sim.rng.stream("ambush"),

@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use kiva_testkit::sim::cluster::{WorkloadKind, simulate};
+use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_swarm};
 use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
+use kiva_testkit::workload::swarm::SwarmFeatures;
 use options::Options;
 
 #[global_allocator]
@@ -88,11 +89,12 @@ fn main() -> ExitCode {
 fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String {
     let name = workload.name();
     let seconds = options.seconds;
-    format!(
-        "cargo sim --seed {seed} --workload {name} \
-         --seconds {seconds}{}",
-        if options.tree { " --tree" } else { "" }
-    )
+    let mut command = format!("cargo sim --seed {seed} --workload {name} --seconds {seconds}");
+    for (flag, features) in [("--with", &options.with), ("--without", &options.without)] {
+        command.extend(features.iter().map(|feature| format!(" {flag} {feature}")));
+    }
+    command.extend(options.flaw.map(|bug| format!(" --flaw {bug:?}")));
+    command + if options.tree { " --tree" } else { "" }
 }
 
 fn simulate_seed(
@@ -101,14 +103,22 @@ fn simulate_seed(
     options: &Options,
     trace: &EventTrace,
 ) -> Result<RunSummary, RunFailure> {
-    simulate(seed, workload, Duration::from_secs(options.seconds), trace, |config| {
+    let fault_time = Duration::from_secs(options.seconds);
+    let adjust = |config: &mut SimConfig| {
         if options.tree {
             config.use_tree(seed);
         }
         if let Some(bug) = options.flaw {
             bug.plant(config);
         }
-    })
+    };
+    if workload != WorkloadKind::Swarm {
+        return simulate(seed, workload, fault_time, trace, adjust);
+    }
+    let mut features = SwarmFeatures::of_seed(seed);
+    features.enabled.extend(&options.with);
+    features.enabled.retain(|feature| !options.without.contains(feature));
+    simulate_swarm(seed, &features, fault_time, trace, adjust)
 }
 
 fn fault_list(faults: &BTreeMap<&'static str, u64>) -> String {

@@ -2,6 +2,7 @@
 
 use kiva_testkit::seeded_bug::{self, SeededBug};
 use kiva_testkit::sim::cluster::WorkloadKind;
+use kiva_testkit::workload::swarm::SwarmFeature;
 
 /// Simulates seeds, and prints the trace of the first one that fails.
 #[derive(clap::Parser)]
@@ -16,6 +17,13 @@ pub(crate) struct Options {
     /// Workloads, which take turns.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = WorkloadKind::ALL)]
     pub(crate) workload: Vec<WorkloadKind>,
+    /// Features that every seed of `swarm` has.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
+    pub(crate) with: Vec<SwarmFeature>,
+    /// Features that no seed of `swarm` has.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
+    #[arg(hide_possible_values = true)]
+    pub(crate) without: Vec<SwarmFeature>,
     /// Duration of the faults, in simulated time.
     #[arg(long, default_value_t = 30)]
     pub(crate) seconds: u64,

@@ -12,6 +12,7 @@ use kiva_raftstore::split::check::SizeBounds;
 
 use super::REGION;
 use super::invariants::GcFilterFn;
+use crate::check::commit_log::CommitLog;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
@@ -60,6 +61,8 @@ pub struct SimConfig {
     pub etcd: Option<kiva_etcd::Options>,
     /// Source that this group follows at first.
     pub followed: Option<FollowWorkload>,
+    /// Log that gets the versions of its keys when they are applied.
+    pub commit_log: Option<CommitLog>,
     /// Seeded bugs of the scheduler.
     pub scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws,
     /// The scheduler places the regions, instead of random draws.
@@ -153,6 +156,7 @@ impl SimConfig {
             hosts_scheduler: false,
             etcd: None,
             followed: None,
+            commit_log: None,
             scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws::NONE,
             scheduler_places: false,
             store_down: Duration::from_secs(3),

@@ -38,6 +38,7 @@ use kiva_raftstore::router::{RequestContext, Router};
 use kiva_raftstore::transport::{Content, Envelope};
 use kiva_txn::{Isolation, Pair, ReadRules, Scan, scan};
 
+use super::commit_recorder::CommitRecorder;
 use super::key_coverage::KeyCoverage;
 
 /// Data is compared at every index that is a multiple of this.
@@ -77,6 +78,8 @@ pub(super) struct InvariantChecker {
     pub(super) clock_lead_ms: u64,
     /// Filter for data that may be missing on some replicas.
     gc_filter: Option<GcFilterFn>,
+    /// Recorder for a workload that is checked against a commit log.
+    pub(super) recorder: Option<CommitRecorder>,
 }
 
 /// Last observed state of a peer since its process started.
@@ -113,8 +116,8 @@ impl ObservedPeer {
 
 impl InvariantChecker {
     /// Creates a checker for stores that may drop data by this filter.
-    pub(super) fn new(gc_filter: GcFilterFn) -> Self {
-        Self { gc_filter: Some(gc_filter), ..Self::default() }
+    pub(super) fn new(gc_filter: GcFilterFn, recorder: Option<CommitRecorder>) -> Self {
+        Self { gc_filter: Some(gc_filter), recorder, ..Self::default() }
     }
 
     pub(super) fn verdict(&self) -> Result<(), String> {

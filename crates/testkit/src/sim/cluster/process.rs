@@ -397,10 +397,12 @@ impl StoreProcess {
         let Some(batch) = self.backlog.take_apply() else { return Ok(()) };
         let store = self.router.store();
         let mut regions = BTreeSet::new();
+        let mut unrecorded = Vec::new();
         for message in &batch {
             if let ApplyMsg::Entries { region, entries, .. } = message {
                 regions.insert(*region);
                 check.on_commit(store, *region, entries);
+                unrecorded.extend(check.recorder.is_some().then(|| (*region, entries.clone())));
                 let is_reconfiguration =
                     |entry: &Entry| matches!(entry.payload, Payload::Membership(_));
                 if entries.iter().any(is_reconfiguration) {
@@ -410,6 +412,16 @@ impl StoreProcess {
         }
         let applied = self.apply.handle(batch).map_err(|error| error.to_string())?;
         check.on_applied(store, &regions, &*self.engine, &self.apply);
+        if let Some(recorder) = &mut check.recorder {
+            // A peer applies nothing after its own removal.
+            let is_member = |id| self.apply.states().any(|(record, _)| record.region.id == id);
+            let view = self.engine.snapshot();
+            for (region, entries) in unrecorded.iter().filter(|(region, _)| is_member(*region)) {
+                for entry in entries {
+                    recorder.on_applied(*region, entry, &*view);
+                }
+            }
+        }
         if !applied.is_empty() {
             self.messages.push_back(StoreMsg::Applied(applied));
         }
@@ -437,14 +449,19 @@ impl StoreProcess {
         check: &mut InvariantChecker,
     ) -> Result<(), ProcessError> {
         let Some(task) = self.backlog.take_task() else { return Ok(()) };
+        let mut ingested = None;
         if let BackgroundTask::Ingest { region, entry, .. } = &task {
             check.on_commit(self.router.store(), *region, &entry.clone().into());
+            ingested = Some((*region, entry.clone()));
         }
         let collected_below = match &task {
             BackgroundTask::InstallSnapshot { file, .. } => file.meta().gc_watermark,
             _ => Timestamp(0),
         };
         let done = task.run(&*self.engine).map_err(|error| error.to_string())?;
+        if let Some((recorder, (region, entry))) = check.recorder.as_mut().zip(ingested) {
+            recorder.on_applied(region, &entry, &*self.engine.snapshot());
+        }
         // A read would show this only in the moment before the store hears of the safe point.
         if self.router.gc_watermark().get() < collected_below {
             let store = self.router.store();

@@ -10,7 +10,7 @@ use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
-use super::{Incident, SimCluster, SimConfig, keys};
+use super::{Incident, SimCluster, SimConfig, keys, simulate_swarm, swarm_setup};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
@@ -23,6 +23,7 @@ use crate::workload::follow::FollowWorkload;
 use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
 use crate::workload::rivals::{self, Contention, Retries, Rivals};
+use crate::workload::swarm::{Swarm, SwarmFeatures};
 use crate::workload::tenants::WithTenants;
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
@@ -37,6 +38,8 @@ const SNAPSHOT_TTL: Duration = Duration::from_secs(120);
 /// Workload, with the cluster and the faults that go with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum WorkloadKind {
+    /// All transactional features and all faults, each of which the seed switches on or off.
+    Swarm,
     /// Reads and writes of a few keys.
     Register,
     /// Lists that are written and read back, while logs are compacted constantly.
@@ -110,7 +113,8 @@ impl WorkloadKind {
     fn uses_transactions(self) -> bool {
         matches!(
             self,
-            Self::Bank
+            Self::Swarm
+                | Self::Bank
                 | Self::LargeBank
                 | Self::Feed
                 | Self::Backup
@@ -141,6 +145,7 @@ impl WorkloadKind {
     /// Creates the clients.
     pub fn workload(self, seed: u64) -> Box<dyn Workload> {
         match self {
+            Self::Swarm => Box::new(Swarm::new(SwarmFeatures::of_seed(seed))),
             Self::Register | Self::Membership => {
                 Box::new(Register::new(workload::register::Options::default()))
             }
@@ -218,6 +223,13 @@ impl WorkloadKind {
             profile.disk_fault_kinds.extend(more);
         }
         match self {
+            Self::Swarm => {
+                return swarm_setup::fault_profile(
+                    seed,
+                    &SwarmFeatures::of_seed(seed),
+                    fault_duration,
+                );
+            }
             Self::Register | Self::Append => {}
             Self::Operations | Self::Members if is_calm(seed) => {
                 return FaultProfile::none(fault_duration);
@@ -284,6 +296,9 @@ pub fn simulate(
     trace: &EventTrace,
     adjust: impl FnOnce(&mut SimConfig),
 ) -> Result<RunSummary, RunFailure> {
+    if kind == WorkloadKind::Swarm {
+        return simulate_swarm(seed, &SwarmFeatures::of_seed(seed), fault_duration, trace, adjust);
+    }
     let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
     let workload = followed.clone().map_or_else(|| kind.workload(seed), |it| Box::new(it));
     let profile = kind.fault_profile(seed, fault_duration);
@@ -324,6 +339,7 @@ pub fn simulate_clients(
                 Probability::percent([0, 50][sim.rng.stream("bank").index(2)]);
             config.enable_gc(&sim.rng);
         }
+        config.commit_log = workload.commit_log();
         if kind == WorkloadKind::LargeBank {
             let boundary = |number: u64| keys::stored(api, KeyMode::Txn, &account(50 * number));
             config.split_keys = (1..20).map(boundary).collect();
@@ -395,7 +411,7 @@ pub fn simulate_clients(
             Box::new(SimCluster::new(&mut sim, config))
         };
         let expiry = match kind {
-            WorkloadKind::Backup => 3 * RangeChange::LEASE,
+            WorkloadKind::Swarm | WorkloadKind::Backup => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
             WorkloadKind::LongReads => 2 * long_reads::SNAPSHOT_LIFETIME,
             WorkloadKind::Operations | WorkloadKind::Members if !is_brief => INCIDENT_TIME_MAX,

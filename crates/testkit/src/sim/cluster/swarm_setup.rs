@@ -1,0 +1,84 @@
+//! Cluster and faults of the workload `swarm`, by the features of its seed.
+
+use std::time::Duration;
+
+use kiva_kv::KeyMode;
+use kiva_raftstore::options::Options;
+
+use super::{SimConfig, WorkloadKind, keys, simulate_clients};
+use crate::sim::faults::FaultTiming;
+use crate::sim::{
+    DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
+    SimRng, StopMode,
+};
+use crate::workload::swarm::SwarmFeature::*;
+use crate::workload::swarm::{self, Swarm, SwarmFeatures};
+
+/// Runs a seed of `swarm` with these features.
+pub fn simulate_swarm(
+    seed: u64,
+    features: &SwarmFeatures,
+    fault_duration: Duration,
+    trace: &EventTrace,
+    adjust: impl FnOnce(&mut SimConfig),
+) -> Result<RunSummary, RunFailure> {
+    let workload = Swarm::new(features.clone());
+    let profile = fault_profile(seed, features, fault_duration);
+    let run = simulate_clients(seed, WorkloadKind::Swarm, &workload, &profile, trace, |config| {
+        configure(config, seed, features);
+        adjust(config);
+    });
+    run.map_err(|failure| RunFailure(format!("{failure}\n{features}")))
+}
+
+/// Returns the faults that are on.
+pub(super) fn fault_profile(
+    seed: u64,
+    features: &SwarmFeatures,
+    duration: Duration,
+) -> FaultProfile {
+    let mut rng = SimRng::from_seed(seed).stream("swarm faults");
+    let mut all = FaultProfile::everything(duration);
+    let links = [LinkConditions::POOR, LinkConditions::LOSSY, LinkConditions::LONG_DELAYS];
+    all.poor_link = links[rng.index(links.len())].clone();
+    all.disk_fault_kinds.extend([DiskFault::SyncFailure, DiskFault::Full]);
+    // Only a membership change replaces a replica that has lost its log.
+    if features.has(Moves) {
+        all.stop_modes.push(StopMode::DiskLoss);
+        all.disk_fault_kinds.push(DiskFault::BitFlip);
+    }
+    let only_with = |feature, timing: Option<FaultTiming>| timing.filter(|_| features.has(feature));
+    FaultProfile {
+        crashes: only_with(Crashes, all.crashes),
+        stop_modes: if features.has(Crashes) { all.stop_modes } else { Vec::new() },
+        pauses: only_with(Pauses, all.pauses),
+        partitions: only_with(Partitions, all.partitions),
+        one_way_partitions: only_with(Partitions, all.one_way_partitions),
+        poor_link_periods: only_with(PoorLinks, all.poor_link_periods),
+        clock_jumps: only_with(WrongClocks, all.clock_jumps),
+        drift_max: if features.has(WrongClocks) { all.drift_max } else { 0 },
+        disk_faults: only_with(DiskFaults, all.disk_faults),
+        write_stalls: only_with(DiskFaults, all.write_stalls),
+        placement_changes: Some(FaultTiming::ms(100..1_500, 0..1)),
+        ..all
+    }
+}
+
+/// Switches the background jobs and the faults within stores.
+fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
+    let with = |feature, percent| Probability::percent(u32::from(features.has(feature)) * percent);
+    let mut rng = SimRng::from_seed(seed).stream("swarm cluster");
+    let middle = keys::stored(config.api, KeyMode::Txn, &swarm::key(features.keys / 2));
+    config.split_keys = Vec::from_iter(rng.happens(Probability::percent(70)).then_some(middle));
+    // Only placement changes split regions: versions alone would soon give each key its own.
+    config.options.region_bounds = Options::new(0).region_bounds;
+    config.splits = features.has(Splits);
+    config.merge_probability = with(Merges, 60);
+    config.changes_members = features.has(Moves);
+    config.version_lifetime.take_if(|_| !features.has(Gc));
+    config.disconnects = with(Disconnects, [1, 10, 30][rng.index(3)]);
+    config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
+    config.task_stalls = with(SlowThreads, 2);
+    config.has_slow_tasks = features.has(SlowThreads);
+    config.recent_commits_size_max = [1_000, 1 << 20, 1 << 20][rng.index(3)];
+}

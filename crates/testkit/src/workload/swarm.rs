@@ -1,0 +1,201 @@
+//! Workload with all transactional features on the same few keys.
+//!
+//! Faults sit between features, and a feature that is always on can hide them: constant puts cover
+//! a revived key. So the seed switches each [feature](SwarmFeature) on or off, as in "Swarm
+//! Testing" (Groce et al., ISSTA 2012). The clients only record what they ask for and see, and
+//! which errors they get. [`crate::check::log_replay`] judges it.
+//!
+//! | client | work |
+//! |---|---|
+//! | the first five | transactions of random steps, and late settles |
+//! | the sixth | imports and range deletions |
+//! | the seventh | a change feed |
+
+mod bulk;
+mod features;
+mod feed;
+mod program;
+mod steps;
+mod txn;
+
+use std::error::Error;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
+use kiva_client::{Client, ReadFrom};
+
+pub use self::features::{SwarmFeature, SwarmFeatures};
+use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
+use crate::check::Value;
+use crate::check::commit_log::CommitLog;
+use crate::check::log_replay::{self, Answer, Observations, ObservedTxn};
+use crate::sim::{Probability, SimRng};
+
+/// Number of clients that run transactions.
+const WRITERS: u64 = 5;
+/// Size of a value that is stored apart from its record.
+const LONG_VALUE_SIZE: usize = 600;
+
+/// Workload of a seed's features.
+pub struct Swarm {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    features: SwarmFeatures,
+    log: CommitLog,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    is_stopped: bool,
+    observed: Observations,
+    failure: Option<String>,
+}
+
+/// Client of the workload.
+struct SwarmClient {
+    client: WorkloadClient,
+    cluster: Client,
+    shared: Arc<Shared>,
+    /// Number of the key that most of its calls concern, so that reads, locks and writes meet.
+    favourite: usize,
+    /// Its last commit timestamp, if that came from the scheduler and no transaction starts there.
+    spare_ts: Option<Timestamp>,
+}
+
+/// Returns the key with this number.
+pub(crate) fn key(number: usize) -> Key {
+    Key::from(format!("swarm/{number:02}"))
+}
+
+fn key_range(numbers: &Range<usize>) -> KeyRange {
+    KeyRange::new(key(numbers.start).0, key(numbers.end).0).expect("the numbers ascend")
+}
+
+impl Swarm {
+    /// Creates the workload.
+    pub fn new(features: SwarmFeatures) -> Self {
+        let log = CommitLog::new((0..features.keys).map(key));
+        Self { shared: Arc::new(Shared { features, log, state: Mutex::default() }) }
+    }
+}
+
+impl Workload for Swarm {
+    fn name(&self) -> &'static str {
+        "swarm"
+    }
+
+    fn clients(&self) -> u64 {
+        WRITERS + 2
+    }
+
+    fn client(&self, client: WorkloadClient) -> ClientTask {
+        let mut client = SwarmClient::new(client, &self.shared);
+        Box::pin(async move {
+            match client.client.number {
+                0..WRITERS => client.run_txns().await,
+                WRITERS => client.change_ranges().await,
+                _ => client.follow_feed().await,
+            }
+        })
+    }
+
+    fn commit_log(&self) -> Option<CommitLog> {
+        Some(self.shared.log.clone())
+    }
+
+    fn stop(&self) {
+        self.shared.lock().is_stopped = true;
+    }
+
+    fn has_failed(&self) -> bool {
+        self.shared.lock().failure.is_some()
+    }
+
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
+        let client = SwarmClient::new(client, &self.shared);
+        Box::pin(async move {
+            let replicas = [ReadFrom::Leader, ReadFrom::AnyReplica, ReadFrom::StaleReplica];
+            for read_from in replicas.repeat(2) {
+                while client.read_all(read_from).await.is_err() {
+                    client.client.clock.sleep(RETRY_PAUSE).await;
+                }
+            }
+        })
+    }
+
+    fn verdict(&self) -> Result<String, Box<dyn Error>> {
+        let State { observed, failure, .. } = &*self.shared.lock();
+        if let Some(failure) = failure {
+            return Err(failure.clone().into());
+        }
+        log_replay::check(&self.shared.log.keys(), observed)?;
+        let count = |is: fn(&ObservedTxn) -> bool| observed.txns.iter().filter(|it| is(it)).count();
+        let changed = observed.bulk_changes.iter().filter(|it| it.acknowledged.is_some()).count();
+        Ok(format!(
+            "replayed: {} committed, {} failed, {} read, {changed} bulk, {} fed; {}",
+            count(|txn| txn.acknowledged.is_some() && !txn.is_read_only()),
+            count(|txn| txn.answers.contains(&Answer::Failed) && !txn.is_read_only()),
+            count(|txn| txn.is_read_only() && !txn.steps.is_empty()),
+            observed.feeds.iter().map(|feed| feed.changes.len()).sum::<usize>(),
+            self.shared.features
+        ))
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().ignore_poison()
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.lock().is_stopped
+    }
+
+    fn fail(&self, failure: String) {
+        self.lock().failure.get_or_insert(failure);
+    }
+
+    /// Draws a number that no other write has, however much is added to either.
+    fn draw_value(&self, rng: &mut SimRng) -> Value {
+        let is_long =
+            self.features.has(SwarmFeature::LongValues) && rng.happens(Probability::percent(50));
+        let width = if is_long { LONG_VALUE_SIZE } else { 0 };
+        format!("{:0width$}", self.log.event() * 1_000_000).into()
+    }
+
+    /// Draws the numbers of some adjacent keys.
+    fn draw_keys(&self, rng: &mut SimRng) -> Range<usize> {
+        let ends = [(); 2].map(|()| rng.index(self.features.keys));
+        if rng.happens(Probability::percent(30)) {
+            0..self.features.keys
+        } else {
+            ends[0].min(ends[1])..ends[0].max(ends[1]) + 1
+        }
+    }
+}
+
+impl SwarmClient {
+    fn new(client: WorkloadClient, shared: &Arc<Shared>) -> Self {
+        let cluster = client.kv.txn_client().expect("the cluster supports transactions");
+        Self { client, cluster, shared: shared.clone(), favourite: 0, spare_ts: None }
+    }
+
+    fn has(&self, feature: SwarmFeature) -> bool {
+        self.shared.features.has(feature)
+    }
+
+    /// Returns true in this share of the calls, if the feature is on.
+    fn sometimes(&mut self, feature: SwarmFeature, percent: u32) -> bool {
+        self.has(feature) && self.client.rng.happens(Probability::percent(percent))
+    }
+
+    async fn pause(&mut self, ms_max: u64) {
+        let time = self.client.rng.duration(&(Duration::ZERO..Duration::from_millis(ms_max)));
+        self.client.clock.sleep(time).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! Switches of a run, which its seed draws independently.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use clap::ValueEnum;
+
+use crate::sim::{Probability, SimRng};
+
+/// Operation, background job or fault that a run may have.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
+pub enum SwarmFeature {
+    /// Reads of single keys, alone and in batches.
+    Gets,
+    /// Scans in both directions, with limits, and as streams.
+    Scans,
+    /// Puts.
+    Puts,
+    /// Deletes.
+    Deletes,
+    /// Puts if absent.
+    Inserts,
+    /// Checks for conflicts without a write.
+    Locks,
+    /// Add, min and max.
+    Atomics,
+    /// Values that hold the commit timestamp.
+    CommitTsValues,
+    /// Locking reads of keys: waiting, failing at once, or skipping.
+    LockingGets,
+    /// Locking scans, in the same ways.
+    LockingScans,
+    /// Values that are stored apart from their records.
+    LongValues,
+    /// Serializable transactions.
+    Serializable,
+    /// One-phase commit.
+    OnePhase,
+    /// Async commit.
+    AsyncCommit,
+    /// Transactions that the client repeats, with reservations.
+    Retries,
+    /// Large transactions, which flush each write.
+    LargeTxns,
+    /// Settles of unknown outcomes, and of earlier transactions.
+    Settles,
+    /// Transactions that start at the timestamp of a commit, as happens under load.
+    EqualTimestamps,
+    /// Transactions that pause between their steps.
+    SlowTxns,
+    /// Callers that drop their commits, and whose requests are dropped.
+    Disconnects,
+    /// Reads from followers.
+    FollowerReads,
+    /// Stale reads.
+    StaleReads,
+    /// Reads at and just before earlier commits.
+    OldSnapshots,
+    /// Imports.
+    Imports,
+    /// Range deletions.
+    RangeDeletions,
+    /// A change feed.
+    Feed,
+    /// Garbage collection, at a different pace on each store.
+    Gc,
+    /// Splits.
+    Splits,
+    /// Merges.
+    Merges,
+    /// Membership changes, also after lost disks.
+    Moves,
+    /// Stops and restarts of stores.
+    Crashes,
+    /// Suspended stores.
+    Pauses,
+    /// Partitions, also in one direction.
+    Partitions,
+    /// Links that lose, delay and reorder messages.
+    PoorLinks,
+    /// Clocks that drift and jump.
+    WrongClocks,
+    /// Slow, stalled, failing and full disks, and write stalls.
+    DiskFaults,
+    /// Requests and background tasks that are not scheduled for seconds.
+    SlowThreads,
+}
+
+/// Features of one run.
+#[derive(Clone, Debug)]
+pub struct SwarmFeatures {
+    /// Features that are on.
+    pub enabled: BTreeSet<SwarmFeature>,
+    /// Number of keys.
+    pub keys: usize,
+    /// Longest pause of a client between two transactions, in milliseconds.
+    pub pause_ms_max: u64,
+}
+
+impl SwarmFeatures {
+    /// Draws the features of a seed.
+    pub fn of_seed(seed: u64) -> Self {
+        use SwarmFeature::*;
+        let rng = SimRng::from_seed(seed);
+        let is_on = |feature: &SwarmFeature| {
+            let percent = match feature {
+                // Most faults need them.
+                Gets | Scans | Puts | Deletes | Gc => 80,
+                // They void the guarantees of the transactions beside them.
+                Imports | RangeDeletions => 30,
+                // Under most faults at once, few transactions would commit.
+                _ if *feature >= Crashes => 35,
+                _ => 60,
+            };
+            // Each has its own stream, so that a new one changes no other.
+            rng.stream(&feature.to_string()).happens(Probability::percent(percent))
+        };
+        let mut sizes = rng.stream("swarm");
+        Self {
+            enabled: SwarmFeature::value_variants().iter().copied().filter(is_on).collect(),
+            keys: [2, 4, 8, 24][sizes.index(4)],
+            pause_ms_max: [20, 100][sizes.index(2)],
+        }
+    }
+
+    /// Returns true if the feature is on.
+    pub fn has(&self, feature: SwarmFeature) -> bool {
+        self.enabled.contains(&feature)
+    }
+}
+
+impl fmt::Display for SwarmFeature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no feature is hidden").get_name())
+    }
+}
+
+impl fmt::Display for SwarmFeatures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} keys", self.keys)?;
+        self.enabled.iter().try_for_each(|feature| write!(f, " {feature}"))
+    }
+}

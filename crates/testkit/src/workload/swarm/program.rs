@@ -1,0 +1,111 @@
+//! Random content of a transaction, which is the same in each of its attempts.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use kiva_base::{Key, Order};
+use kiva_client::LockWait;
+
+use super::SwarmFeature::{self, *};
+use super::{Shared, SwarmClient, key};
+use crate::check::Value;
+use crate::check::replay::WriteOp;
+use crate::sim::{Probability, SimRng};
+
+/// Features that a transaction without writes and locks can use.
+pub(super) const READS: &[SwarmFeature] = &[Gets, Scans];
+/// Features that need no answer before the commit.
+pub(super) const WRITES: &[SwarmFeature] = &[Puts, Deletes, Inserts, Atomics, CommitTsValues];
+/// Features of large transactions.
+pub(super) const LARGE: &[SwarmFeature] = &[Gets, Puts, Deletes, Locks, SlowTxns];
+/// Features of all other transactions.
+pub(super) const ALL: &[SwarmFeature] = &[
+    Gets,
+    Scans,
+    Puts,
+    Deletes,
+    Inserts,
+    Locks,
+    Atomics,
+    CommitTsValues,
+    LockingGets,
+    LockingScans,
+    SlowTxns,
+];
+
+/// Call of a transaction.
+#[derive(Clone, Debug)]
+pub(super) enum Call {
+    Get(Vec<Key>),
+    Scan(Span, Order),
+    Stream(Range<usize>, Order),
+    LockingGet(Vec<Key>, LockWait),
+    LockingScan(Span, LockWait),
+    Write(Key, WriteOp),
+    Insert(Key, Value),
+    Lock(Key),
+    Pause(Duration),
+}
+
+/// Numbers of the keys to scan, with the most pairs to return.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    pub(super) keys: Range<usize>,
+    pub(super) limit: usize,
+}
+
+impl SwarmClient {
+    /// Draws calls of those of the features that are on; none if all are off.
+    pub(super) fn draw_calls(&mut self, among: &[SwarmFeature]) -> Vec<Call> {
+        let features = Vec::from_iter(among.iter().copied().filter(|it| self.has(*it)));
+        let rng = &mut self.client.rng;
+        if rng.happens(Probability::percent(50)) {
+            self.favourite = rng.index(self.shared.features.keys);
+        }
+        let count = if features.is_empty() { 0 } else { rng.number(1..6) };
+        let draw = |_| {
+            let feature = features[rng.index(features.len())];
+            draw_call(&self.shared, feature, self.favourite, rng)
+        };
+        (0..count).map(draw).collect()
+    }
+}
+
+fn draw_call(shared: &Shared, feature: SwarmFeature, favourite: usize, rng: &mut SimRng) -> Call {
+    let draw_key = |rng: &mut SimRng| {
+        let is_favourite = rng.happens(Probability::percent(60));
+        key(if is_favourite { favourite } else { rng.index(shared.features.keys) })
+    };
+    let draw_batch = |rng: &mut SimRng| {
+        let mut keys = Vec::from_iter((0..[1, 1, 3][rng.index(3)]).map(|_| draw_key(rng)));
+        keys.sort();
+        keys.dedup();
+        rng.shuffle(&mut keys);
+        keys
+    };
+    let draw_span = |rng: &mut SimRng| Span {
+        keys: shared.draw_keys(rng),
+        limit: [1, 3, usize::MAX][rng.index(3)],
+    };
+    let order = [Order::Forward, Order::Forward, Order::Reverse][rng.index(3)];
+    let wait = [LockWait::Wait, LockWait::NoWait, LockWait::SkipLocked][rng.index(3)];
+    let operand = rng.number(0..200) as i64 - 100;
+    match feature {
+        Gets => Call::Get(draw_batch(rng)),
+        Scans if rng.index(4) == 0 => Call::Stream(shared.draw_keys(rng), order),
+        Scans => Call::Scan(draw_span(rng), order),
+        Puts => Call::Write(draw_key(rng), WriteOp::Put(shared.draw_value(rng))),
+        Deletes => Call::Write(draw_key(rng), WriteOp::Delete),
+        Inserts => Call::Insert(draw_key(rng), shared.draw_value(rng)),
+        Locks => Call::Lock(draw_key(rng)),
+        Atomics => {
+            let ops = [WriteOp::Add, WriteOp::Add, WriteOp::Add, WriteOp::Min, WriteOp::Max];
+            Call::Write(draw_key(rng), ops[rng.index(ops.len())](operand))
+        }
+        CommitTsValues => Call::Write(draw_key(rng), WriteOp::PutCommitTs),
+        LockingGets => Call::LockingGet(draw_batch(rng), wait),
+        LockingScans => Call::LockingScan(draw_span(rng), wait),
+        SlowTxns => Call::Pause(Duration::from_millis(1 << rng.number(2..11))),
+        _ => unreachable!("{feature} is no call of a transaction"),
+    }
+}

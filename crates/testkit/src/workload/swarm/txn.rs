@@ -1,0 +1,287 @@
+//! Runs transactions in each of the client's ways, and records their outcomes.
+
+use std::sync::Mutex;
+
+use kiva_base::{IgnorePoison, Order, Timestamp};
+use kiva_client::{CommitError, CommitModes, IsolationLevel, ReadFrom, RunError, Transaction};
+
+use super::SwarmFeature::*;
+use super::program::{self, Call, Span};
+use super::steps::{Attempt, CallError};
+use super::{Shared, SwarmClient, key};
+use crate::check::commit_log::Event;
+use crate::check::log_replay::{Answer, ObservedTxn};
+use crate::workload::RETRY_PAUSE;
+
+/// Attempts of a transaction that the client repeats.
+struct Attempts<'a> {
+    shared: &'a Shared,
+    begin: Event,
+    is_serializable: bool,
+    last: Mutex<Option<Attempt<'a>>>,
+}
+
+impl SwarmClient {
+    /// Runs random transactions, and after the faults one that must commit.
+    pub(super) async fn run_txns(&mut self) {
+        let shared = self.shared.clone();
+        while !shared.is_stopped() {
+            if self.client.rng.index(4) == 0 {
+                self.only_read(&shared).await;
+            } else if self.sometimes(Settles, 15) {
+                self.settle_any(&shared).await;
+            } else if self.sometimes(LargeTxns, 10) {
+                self.run_large(&shared).await;
+            } else if self.sometimes(Retries, 15) {
+                self.write_with_retries(&shared).await;
+            } else if self.sometimes(Retries, 30) {
+                let calls = self.draw_calls(program::ALL);
+                self.run_with_retries(&shared, &calls).await;
+            } else {
+                self.run_once(&shared).await;
+            }
+            self.pause(shared.features.pause_ms_max).await;
+        }
+        // A lock changes no value, which would hide a wrong one from the last reads.
+        let calls = [Call::Lock(key(0))];
+        while !self.run_with_retries(&shared, &calls).await {
+            self.client.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Reads all keys in every way.
+    pub(super) async fn read_all(&self, read_from: ReadFrom) -> Result<(), CallError> {
+        let all = Span { keys: 0..self.shared.features.keys, limit: usize::MAX };
+        let calls = [
+            Call::Get(all.keys.clone().map(key).collect()),
+            Call::Scan(all.clone(), Order::Forward),
+            Call::Scan(all, Order::Reverse),
+        ];
+        // A read that has ended binds only the snapshots that are taken after it.
+        for call in calls {
+            self.read(&self.shared, &[call], read_from, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn only_read(&mut self, shared: &Shared) {
+        let calls = self.draw_calls(program::READS);
+        let earlier = if self.sometimes(OldSnapshots, 30) { self.draw_commit_ts() } else { None };
+        let read_from = self.draw_replica();
+        let _ = self.read(shared, &calls, read_from, earlier).await;
+    }
+
+    /// Reads at this timestamp, or at a new one.
+    async fn read(
+        &self,
+        shared: &Shared,
+        calls: &[Call],
+        read_from: ReadFrom,
+        at: Option<Timestamp>,
+    ) -> Result<(), CallError> {
+        let (begin, start_ts) = match at {
+            Some(ts) => (0, ts),
+            None => (shared.log.event(), self.cluster.timestamp().await?),
+        };
+        let reads_from_leader = read_from == ReadFrom::Leader;
+        let observed = ObservedTxn { start_ts, begin, reads_from_leader, ..Default::default() };
+        let mut txn = self.cluster.begin_at(start_ts).with_read_from(read_from);
+        self.call_all(Attempt::begin(shared, observed), &mut txn, calls).await
+    }
+
+    async fn call_all(
+        &self,
+        attempt: Attempt<'_>,
+        txn: &mut Transaction,
+        calls: &[Call],
+    ) -> Result<(), CallError> {
+        for call in calls {
+            attempt.call(txn, call, &*self.client.clock).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_once(&mut self, shared: &Shared) {
+        let calls = self.draw_calls(program::ALL);
+        let mut attempts = Attempts::new(shared, self.sometimes(Serializable, 50));
+        let txn = match self.spare_ts.take().filter(|_| self.sometimes(EqualTimestamps, 80)) {
+            Some(start_ts) => {
+                attempts.begin = 0;
+                self.cluster.resume(start_ts, attempts.isolation()).await
+            }
+            None => self.cluster.begin_with(attempts.isolation()).await,
+        };
+        let Ok(txn) = txn else { return };
+        let modes = CommitModes {
+            one_phase: self.sometimes(OnePhase, 70),
+            async_commit: self.sometimes(AsyncCommit, 70),
+        };
+        let mut txn = txn.with_commit_modes(modes).with_read_from(self.draw_replica());
+        let attempt = attempts.next(&txn);
+        if self.call_all(attempt, &mut txn, &calls).await.is_err() {
+            return attempt.add_answer(Answer::Failed);
+        }
+        let result = if self.sometimes(Settles, 25) {
+            self.await_commit(txn.commit_settled()).await
+        } else {
+            self.await_commit(txn.commit()).await
+        };
+        if let (Some(Ok(commit_ts)), CommitModes::TWO_PHASES) = (&result, modes) {
+            self.spare_ts = *commit_ts;
+        }
+        self.finish(attempt, result).await;
+    }
+
+    /// Returns true if the transaction has committed.
+    async fn run_with_retries(&mut self, shared: &Shared, calls: &[Call]) -> bool {
+        let attempts = Attempts::new(shared, self.sometimes(Serializable, 50));
+        let cluster = self.cluster.clone();
+        let clock = self.client.clock.clone();
+        let body = async |txn: &mut Transaction| {
+            let attempt = attempts.next(txn);
+            for call in calls {
+                attempt.call(txn, call, &*clock).await?;
+            }
+            Ok(())
+        };
+        let result = self.await_commit(cluster.run(attempts.isolation(), body)).await;
+        let is_committed = matches!(result, Some(Ok(())));
+        let Some(attempt) = attempts.last() else { return false };
+        match result {
+            Some(Ok(())) => self.finish(attempt, Some(Ok(None))).await,
+            Some(Err(RunError::Commit(error))) if !error.is_locked() => {
+                self.finish(attempt, Some(Err(error))).await;
+            }
+            Some(Err(_)) => attempt.add_answer(Answer::Failed),
+            None => self.finish(attempt, None).await,
+        }
+        is_committed
+    }
+
+    async fn write_with_retries(&mut self, shared: &Shared) {
+        let calls = self.draw_calls(program::WRITES);
+        let attempts = Attempts::new(shared, false);
+        let cluster = self.cluster.clone();
+        let write = cluster.write(|txn| {
+            let attempt = attempts.next(txn);
+            for call in &calls {
+                attempt.write(txn, call);
+            }
+        });
+        let result = self.await_commit(write).await;
+        if let Some(attempt) = attempts.last() {
+            self.finish(attempt, result).await;
+        }
+    }
+
+    async fn run_large(&mut self, shared: &Shared) {
+        let mut calls = self.draw_calls(program::LARGE);
+        calls.extend(self.draw_calls(program::LARGE));
+        let begin = shared.log.event();
+        let Ok(txn) = self.cluster.begin_large().await else { return };
+        let mut txn = txn.with_flush_size(1).with_read_from(self.draw_replica());
+        let start_ts = txn.start_ts();
+        let observed = ObservedTxn { start_ts, begin, is_large: true, ..Default::default() };
+        let attempt = Attempt::begin(shared, observed);
+        for call in &calls {
+            if attempt.call_large(&mut txn, call, &*self.client.clock).await.is_err() {
+                return attempt.add_answer(Answer::Failed);
+            }
+        }
+        let result = self.await_commit(txn.commit()).await;
+        self.finish(attempt, result).await;
+    }
+
+    /// Waits for a commit; `None` if its caller disconnects.
+    async fn await_commit<T>(&mut self, commit: impl Future<Output = T>) -> Option<T> {
+        let commit = Box::pin(commit);
+        if self.has(Disconnects) {
+            self.client.wait_or_cancel(commit).await
+        } else {
+            Some(commit.await)
+        }
+    }
+
+    /// Records the result of a commit, and settles it if that tells nothing.
+    async fn finish(
+        &mut self,
+        attempt: Attempt<'_>,
+        result: Option<Result<Option<Timestamp>, CommitError>>,
+    ) {
+        match result {
+            Some(Ok(commit_ts)) => attempt.add_answer(Answer::Committed(commit_ts)),
+            Some(Err(error)) if !error.is_unknown() => {
+                attempt.check_error(&error);
+                attempt.add_answer(Answer::Failed);
+            }
+            _ if self.has(Settles) => self.settle(attempt).await,
+            _ => {}
+        }
+    }
+
+    /// Settles some transactions of any client that have ended, however long ago.
+    async fn settle_any(&mut self, shared: &Shared) {
+        let ended = {
+            let txns = &shared.lock().observed.txns;
+            Vec::from_iter((0..txns.len()).filter(|&at| !txns[at].answers.is_empty()))
+        };
+        for _ in 0..4 {
+            let Some(&position) = self.client.rng.choose(&ended) else { return };
+            self.settle(Attempt { shared, position }).await;
+        }
+    }
+
+    async fn settle(&mut self, attempt: Attempt<'_>) {
+        let keys = attempt.with(|txn| txn.written_keys());
+        let Some(key) = self.client.rng.choose(&keys) else { return };
+        match attempt.read(self.cluster.settle(attempt.start_ts(), key.clone()).await) {
+            Ok(Some(commit_ts)) => attempt.add_answer(Answer::Committed(Some(commit_ts))),
+            Ok(None) => attempt.add_answer(Answer::Failed),
+            Err(_) => {}
+        }
+    }
+
+    fn draw_replica(&mut self) -> ReadFrom {
+        if self.sometimes(FollowerReads, 30) {
+            ReadFrom::AnyReplica
+        } else if self.sometimes(StaleReads, 30) {
+            ReadFrom::StaleReplica
+        } else {
+            ReadFrom::Leader
+        }
+    }
+
+    /// Draws the timestamp of an acknowledged commit, or the one before it.
+    fn draw_commit_ts(&mut self) -> Option<Timestamp> {
+        let state = self.shared.lock();
+        let txn = self.client.rng.choose(&state.observed.txns)?;
+        let Answer::Committed(Some(commit_ts)) = *txn.answers.first()? else { return None };
+        Some([commit_ts, commit_ts.prev()][self.client.rng.index(2)])
+    }
+}
+
+impl<'a> Attempts<'a> {
+    fn new(shared: &'a Shared, is_serializable: bool) -> Self {
+        Self { shared, begin: shared.log.event(), is_serializable, last: Mutex::default() }
+    }
+
+    fn isolation(&self) -> IsolationLevel {
+        if self.is_serializable { IsolationLevel::Serializable } else { IsolationLevel::Snapshot }
+    }
+
+    /// Begins an attempt, which means that the one before it has failed.
+    fn next(&self, txn: &Transaction) -> Attempt<'a> {
+        let Self { begin, is_serializable, .. } = *self;
+        let start_ts = txn.start_ts();
+        let observed = ObservedTxn { start_ts, begin, is_serializable, ..Default::default() };
+        let attempt = Attempt::begin(self.shared, observed);
+        if let Some(earlier) = self.last.lock().ignore_poison().replace(attempt) {
+            earlier.add_answer(Answer::Failed);
+        }
+        attempt
+    }
+
+    fn last(&self) -> Option<Attempt<'a>> {
+        *self.last.lock().ignore_poison()
+    }
+}
