@@ -19,7 +19,7 @@ impl ClusterVersion {
     /// Last version whose binaries neither record nor report a version.
     pub const UNRECORDED: Self = Self(2);
     /// Version of this binary, and of a cluster that it creates.
-    pub const CURRENT: Self = Self(5);
+    pub const CURRENT: Self = Self(6);
 
     /// Reads the number of a message, where zero means that the sender is too old to have one.
     pub fn new(number: u32) -> Option<Self> {
@@ -87,6 +87,8 @@ pub enum Feature {
     ZoneSettings,
     /// Stores that read and write the files of backups.
     BackupWorkers,
+    /// Rollback records above the start timestamp of their transaction.
+    DisplacedRollbacks,
 }
 
 impl Feature {
@@ -111,6 +113,7 @@ impl Feature {
         Self::RollCalls,
         Self::ZoneSettings,
         Self::BackupWorkers,
+        Self::DisplacedRollbacks,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -144,6 +147,7 @@ impl Feature {
             Self::RollCalls => (5, "roll-calls"),
             Self::ZoneSettings => (5, "zone-settings"),
             Self::BackupWorkers => (5, "backup-workers"),
+            Self::DisplacedRollbacks => (6, "displaced-rollbacks"),
         };
         (ClusterVersion(since), name)
     }

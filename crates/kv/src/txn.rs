@@ -16,8 +16,8 @@ use kiva_txn::{
     BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus, Cleanup, Commit,
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
-    ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, StoredTs, TxnDecision,
-    TxnStatus,
+    ReadRules, Requirements, Resolve, Rollback, RollbackBounds, Scan, ScanLock, Secondaries,
+    StoredTs, TxnDecision, TxnStatus,
 };
 
 use crate::admission::AdmissionClass;
@@ -83,6 +83,12 @@ macro_rules! command {
 // All of these end a transaction or check its status, except pessimistic locks, which the executor
 // runs separately.
 macro_rules! write_command {
+    ($command:ty, rolls_back: $decide:path) => {
+        write_command!($command, |view, this| {
+            let RegionView { gc_watermark, cluster_version: version, .. } = *view;
+            $decide(view.snapshot, this, RollbackBounds { gc_watermark, version })?
+        });
+    };
     ($command:ty, $decide:path) => {
         write_command!($command, |view, this| $decide(view.snapshot, this)?);
     };
@@ -155,12 +161,12 @@ command!(Cleanup => KeyResult<Option<Timestamp>>, start_ts, |this, check| {
 });
 
 write_command!(PessimisticRollback, kiva_txn::pessimistic_rollback);
-write_command!(Rollback, kiva_txn::rollback);
-write_command!(Resolve, kiva_txn::resolve);
-write_command!(CheckStatus, kiva_txn::check_status);
-write_command!(CheckSecondaries, kiva_txn::check_secondaries);
+write_command!(Rollback, rolls_back: kiva_txn::rollback);
+write_command!(Resolve, rolls_back: kiva_txn::resolve);
+write_command!(CheckStatus, rolls_back: kiva_txn::check_status);
+write_command!(CheckSecondaries, rolls_back: kiva_txn::check_secondaries);
 write_command!(Heartbeat, kiva_txn::heartbeat);
-write_command!(Cleanup, kiva_txn::cleanup);
+write_command!(Cleanup, rolls_back: kiva_txn::cleanup);
 write_command!(StampLocks, kiva_txn::stamp_locks);
 
 // Accepted on a full disk, because a delete may need the lock first.
@@ -178,7 +184,7 @@ write_command!(Commit, |view, this| {
 }, acknowledges: |reply: &Self::Reply| reply.as_ref().copied().unwrap_or_default());
 
 /// Rejects a transaction that started so early that conflicting records may be missing. This
-/// includes the GC watermark itself, where its rollback record would be.
+/// includes the GC watermark itself, where its rollback record may have been.
 fn check_start_ts(start_ts: Timestamp, view: &RegionView<'_>) -> Result<(), KeyError> {
     check_read_ts(start_ts.prev(), view).map_err(|_| KeyError::TooOld { as_of: start_ts })
 }

@@ -25,6 +25,7 @@ use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::MvccReader;
+use crate::rollback::is_rolled_back;
 use crate::write::{Write, WriteKind, is_out_of_reach};
 use crate::writer::MvccWriter;
 
@@ -122,7 +123,7 @@ impl<'a> CommitBatch<'a> {
     /// a known loser does not wait.
     fn refusal(&self, request: &AtomicCommit) -> Result<Option<KeyError>, TxnError> {
         let start_ts = request.start_ts;
-        // Its rollback record would be at the start timestamp.
+        // Its rollback record may have been at the start timestamp.
         if start_ts.prev() < self.bounds.gc_watermark {
             return Ok(Some(KeyError::TooOld { as_of: start_ts }));
         }
@@ -246,7 +247,7 @@ impl KeyState {
         let mut records = reader.records(&encoded, Timestamp::MAX);
         while let Some((commit_ts, write)) = records.next()? {
             let is_rollback = write.kind == WriteKind::Rollback;
-            if is_rollback && is_out_of_reach(commit_ts, from) {
+            if is_rollback && is_out_of_reach(write.start_ts, from) {
                 continue;
             }
             newest = newest.max((commit_ts, write.start_ts));
@@ -270,7 +271,6 @@ impl KeyState {
         if self.newest.0 < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
             return Ok(false);
         }
-        let record = reader.record_at(&self.encoded, start_ts)?;
-        Ok(record.is_some_and(|it| it.kind == WriteKind::Rollback || it.has_overlapped_rollback))
+        is_rolled_back(reader, &self.encoded, start_ts)
     }
 }

@@ -16,7 +16,7 @@ use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::read_rules::ResponseSize;
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
-use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
+use crate::rollback::{Protection, RollbackBounds, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
 impl Requirements for CheckSecondaries {
@@ -39,6 +39,7 @@ impl Requirements for CheckSecondaries {
 pub fn check_secondaries(
     view: &dyn EngineSnapshot,
     request: &CheckSecondaries,
+    bounds: RollbackBounds,
 ) -> Result<Outcome<KeyResult<Secondaries>>, TxnError> {
     let start_ts = request.start_ts;
     let reader = MvccReader::new(view);
@@ -57,7 +58,7 @@ pub fn check_secondaries(
             locks.push(info);
             continue;
         }
-        let mut writer = MvccWriter::new();
+        let mut writer = MvccWriter::for_rollbacks(bounds);
         let found = match (reader.own_record(&encoded, start_ts)?, own) {
             (OwnRecord::Committed { commit_ts }, _) => Secondaries::Committed { commit_ts },
             (OwnRecord::RolledBack, _) => Secondaries::RolledBack,

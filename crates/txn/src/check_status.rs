@@ -18,7 +18,7 @@ use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
-use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
+use crate::rollback::{Protection, RollbackBounds, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
 impl Requirements for CheckStatus {
@@ -50,13 +50,14 @@ impl Requirements for CheckStatus {
 pub fn check_status(
     view: &dyn EngineSnapshot,
     request: &CheckStatus,
+    bounds: RollbackBounds,
 ) -> Result<Outcome<KeyResult<TxnStatus>>, TxnError> {
     let encoded = match encode_key(&request.primary) {
         Ok(encoded) => encoded,
         Err(refusal) => return Ok(Outcome::refused(refusal)),
     };
     let reader = MvccReader::new(view);
-    let mut writer = MvccWriter::new();
+    let mut writer = MvccWriter::for_rollbacks(bounds);
     let found = reader.lock_for_txn(&encoded, request.lock_ts)?;
     let reply = match found {
         Some(lock) if lock.start_ts == request.lock_ts => {

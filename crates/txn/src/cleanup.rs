@@ -9,7 +9,7 @@ use crate::limits::encode_key;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
-use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
+use crate::rollback::{Protection, RollbackBounds, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
 impl Requirements for Cleanup {
@@ -31,13 +31,14 @@ impl Requirements for Cleanup {
 pub fn cleanup(
     view: &dyn EngineSnapshot,
     request: &Cleanup,
+    bounds: RollbackBounds,
 ) -> Result<Outcome<KeyResult<Option<Timestamp>>>, TxnError> {
     let encoded = match encode_key(&request.key) {
         Ok(encoded) => encoded,
         Err(refusal) => return Ok(Outcome::refused(refusal)),
     };
     let reader = MvccReader::new(view);
-    let mut writer = MvccWriter::new();
+    let mut writer = MvccWriter::for_rollbacks(bounds);
     let lock = reader.lock_for_txn(&encoded, request.start_ts)?;
     if let Some(lock) = lock.as_ref().filter(|lock| lock.start_ts == request.start_ts) {
         // An async commit may already be committed, and this key alone cannot tell.

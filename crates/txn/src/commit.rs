@@ -17,6 +17,7 @@ use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
+use crate::rollback::make_room_for_commit;
 use crate::write::Write;
 use crate::writer::MvccWriter;
 
@@ -112,11 +113,10 @@ pub(crate) fn commit_key(
     }
     // A pessimistic lock has no value to commit, so it is only removed.
     if let Some(mut write) = Write::from_lock(&lock) {
-        // A transaction that started at exactly this timestamp may have a rollback record here,
-        // which this write would overwrite. The oracle never hands out a timestamp twice, but
-        // commit timestamps may be calculated, or made up by a client.
-        write.has_overlapped_rollback =
-            lock.rollbacks.contains(&commit_ts) || reader.record_at(&encoded, commit_ts)?.is_some();
+        // Another transaction may have a rollback record here. The oracle never hands out a
+        // timestamp twice, but commit timestamps may be calculated, or made up by a client.
+        write.has_overlapped_rollback = make_room_for_commit(reader, writer, &encoded, commit_ts)?
+            || lock.rollbacks.contains(&commit_ts);
         writer.put_commit(reader, (&encoded, commit_ts), write)?;
     }
     lock.release(&encoded, writer);

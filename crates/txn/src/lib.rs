@@ -75,12 +75,11 @@
 //! | delete | will delete the value | deleted the value |
 //! | lock | changes no value, excludes other writers | changed no value, excluded other writers |
 //! | pessimistic | write not known yet | (has no write record) |
-//! | rollback | | the transaction of this timestamp is rolled back on this key |
+//! | rollback | | the transaction is rolled back on this key |
 //!
 //! Their formats are in [`mod@lock`] and [`mod@write`]. A rollback record is stored at the
-//! `start_ts` of its transaction. If another transaction committed at the same timestamp, the
-//! commit record carries a flag instead. A rollback may be collapsed into a newer one;
-//! [`mod@rollback`] says when that is safe.
+//! `start_ts` of its transaction, or above it if that place may be taken. It may be collapsed into
+//! a newer one. [`mod@rollback`] has the reasons for both.
 //!
 //! # Invariants
 //!
@@ -187,7 +186,7 @@ pub use read_rules::{Isolation, ReadRules};
 pub use record::ValueFamily;
 pub use requirements::{Requirements, StoredTs};
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
-pub use rollback::rollback;
+pub use rollback::{RollbackBounds, rollback};
 pub use scan::{ScanStream, scan, scan_records, visit_sizes};
 pub use scan_changes::{ChangeHints, scan_changes};
 pub use scan_lock::{scan_lock, visit_locks};

@@ -384,9 +384,8 @@ impl<'a> PrewriteChecker<'a> {
     fn conflict(&self, key: &Key, newest: Option<&(Timestamp, Write)>) -> Option<KeyError> {
         let start_ts = self.request.start_ts;
         let (commit_ts, write) = newest?;
-        let is_own_rollback = *commit_ts == start_ts
-            && (write.kind == WriteKind::Rollback || write.has_overlapped_rollback)
-            && !flaw::has(TxnFlaw::PrewriteAfterRollback);
+        let is_own_rollback =
+            write.rolls_back(start_ts, *commit_ts) && !flaw::has(TxnFlaw::PrewriteAfterRollback);
         if *commit_ts <= start_ts && !is_own_rollback || flaw::has(TxnFlaw::PrewriteIgnoresConflict)
         {
             return None;

@@ -98,7 +98,7 @@ impl<'a> MvccReader<'a> {
     ) -> Result<Option<(Timestamp, Write)>, TxnError> {
         let mut records = self.records(key, Timestamp::MAX);
         while let Some((commit_ts, write)) = records.next()? {
-            if write.kind != WriteKind::Rollback || !is_out_of_reach(commit_ts, ts) {
+            if write.kind != WriteKind::Rollback || !is_out_of_reach(write.start_ts, ts) {
                 return Ok(Some((commit_ts, write)));
             }
         }
@@ -187,22 +187,20 @@ impl<'a> MvccReader<'a> {
     /// Returns the record that the transaction of `start_ts` left on the key, below any number of
     /// newer ones.
     pub fn own_record(&self, key: &EncodedKey, start_ts: Timestamp) -> Result<OwnRecord, TxnError> {
+        let mut found = OwnRecord::Nothing;
         let mut records = self.records(key, Timestamp::MAX);
-        while let Some((commit_ts, write)) = records.next()? {
-            if commit_ts < start_ts {
+        while let Some((commit_ts, write)) = records.next()?.filter(|(ts, _)| *ts >= start_ts) {
+            if write.rolls_back(start_ts, commit_ts) {
+                // A leader that had collected the commit record may have written it above that.
+                found = OwnRecord::RolledBack;
+            } else if write.start_ts == start_ts {
+                return Ok(OwnRecord::Committed { commit_ts });
+            }
+            if commit_ts == start_ts {
                 break;
             }
-            if write.start_ts == start_ts {
-                return Ok(match write.kind {
-                    WriteKind::Rollback => OwnRecord::RolledBack,
-                    _ => OwnRecord::Committed { commit_ts },
-                });
-            }
-            if commit_ts == start_ts && write.has_overlapped_rollback {
-                return Ok(OwnRecord::RolledBack);
-            }
         }
-        Ok(OwnRecord::Nothing)
+        Ok(found)
     }
 
     /// Returns the [own record](Self::own_record), given the [newest](Self::newest_record), which

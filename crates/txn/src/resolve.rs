@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_api::store::TxnDecision;
-use kiva_base::{ClusterVersion, EncodedKey, Key, KeyRange, Timestamp};
+use kiva_base::{EncodedKey, Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::commit::{check_commit_ts, commit_key};
@@ -26,7 +26,7 @@ use crate::limits::{RESOLVE_KEY_BYTES_MAX, RESOLVE_LOCKS_EXAMINED_MAX, RESOLVE_L
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord, decode_lock_entry};
 use crate::requirements::{Requirements, StoredTs};
-use crate::rollback::roll_back_key;
+use crate::rollback::{RollbackBounds, roll_back_key};
 use crate::writer::MvccWriter;
 
 /// Request to resolve locks.
@@ -83,10 +83,10 @@ impl Requirements for Resolve {
 pub fn resolve(
     view: &dyn EngineSnapshot,
     request: &Resolve,
+    bounds: RollbackBounds,
 ) -> Result<Outcome<KeyResult<()>>, TxnError> {
     let reader = MvccReader::new(view);
-    // It moves values from locks to records as they are, and needs no newer format.
-    let mut writer = MvccWriter::for_version(ClusterVersion::OLDEST);
+    let mut writer = MvccWriter::for_rollbacks(bounds);
     let mut resolved_locks = BTreeSet::new();
     for lock in &request.locks {
         if !resolved_locks.insert((&lock.key, lock.start_ts)) {

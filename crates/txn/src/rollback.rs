@@ -9,14 +9,23 @@
 //! of the decision on the primary. A rollback more than an hour later neither replaces nor
 //! conflicts, so a record with a wrong timestamp cannot block its key for ever.
 //!
-//! **Overlapped rollback.** If another transaction has committed at exactly the start timestamp,
-//! its commit record stays and gets a flag for the rollback.
+//! **Displacement.** Another transaction may have committed at exactly the start timestamp. Each
+//! replica collects garbage at its own pace, so that record must be neither rewritten nor replaced:
+//!
+//! ```text
+//!   leader     delete 20, put 10     a rewritten put 10 comes back on a replica without both
+//!   leader     nothing               a rollback at 20 uncovers put 10 on a replica with both
+//! ```
+//!
+//! So a rollback record takes the first free timestamp that is above the GC watermark, where the
+//! leader sees all records, and not below the start. A later commit at that timestamp moves it on,
+//! or, at the start timestamp itself, keeps it as a flag: an *overlapped* rollback.
 
 use std::collections::BTreeSet;
 
 use kiva_api::store::Rollback;
 use kiva_base::error::KeyError;
-use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_base::{ClusterVersion, EncodedKey, Feature, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::limits::encode_key;
@@ -26,6 +35,21 @@ use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
 use crate::write::{Write, WriteKind, is_out_of_reach};
 use crate::writer::MvccWriter;
+
+/// State of a store that decides where its rollback records may go.
+#[derive(Clone, Copy, Debug)]
+pub struct RollbackBounds {
+    /// Timestamp up to which records may be garbage-collected.
+    pub gc_watermark: Timestamp,
+    /// Version that must be able to read the records.
+    pub version: ClusterVersion,
+}
+
+impl Default for RollbackBounds {
+    fn default() -> Self {
+        Self { gc_watermark: Timestamp::ZERO, version: ClusterVersion::CURRENT }
+    }
+}
 
 impl Requirements for Rollback {
     fn keys(&self) -> Vec<EncodedKey> {
@@ -41,9 +65,10 @@ impl Requirements for Rollback {
 pub fn rollback(
     view: &dyn EngineSnapshot,
     request: &Rollback,
+    bounds: RollbackBounds,
 ) -> Result<Outcome<KeyResult<()>>, TxnError> {
     let reader = MvccReader::new(view);
-    let mut writer = MvccWriter::new();
+    let mut writer = MvccWriter::for_rollbacks(bounds);
     for key in request.keys.iter().collect::<BTreeSet<_>>() {
         if let Err(refusal) = roll_back_key(&reader, &mut writer, key, request.start_ts)? {
             return Ok(Outcome::refused(refusal));
@@ -142,22 +167,78 @@ fn write_rollback(
     start_ts: Timestamp,
     protection: Protection,
 ) -> Result<(), TxnError> {
+    let position = if writer.allows(Feature::DisplacedRollbacks) {
+        first_free(reader, key, start_ts.max(writer.gc_watermark().next()))?
+    } else {
+        match reader.record_at(key, start_ts)? {
+            Some(other) if other.kind != WriteKind::Rollback => {
+                writer.put_write(key, start_ts, &Write { has_overlapped_rollback: true, ..other });
+                // Collapsing here would make a repetition remove another record each time.
+                return Ok(());
+            }
+            // It is displaced, so the cluster has risen, and this store does not know that yet.
+            Some(other) if other.start_ts != start_ts => first_free(reader, key, start_ts)?,
+            _ => start_ts,
+        }
+    };
     let is_protected = protection == Protection::Protected;
-    if let Some(mut other) = reader.record_at(key, start_ts)?
-        && other.kind != WriteKind::Rollback
-    {
-        other.has_overlapped_rollback = true;
-        writer.put_write(key, start_ts, &other);
-        // Collapsing here would make a repetition remove another record each time.
-        return Ok(());
-    }
-    writer.put_write(key, start_ts, &Write::rollback(start_ts, is_protected));
-    if let Some((older_ts, older)) = reader.records(key, start_ts.prev()).next()?
+    writer.put_write(key, position, &Write::rollback(start_ts, is_protected));
+    if position == start_ts
+        && let Some((older_ts, older)) = reader.records(key, start_ts.prev()).next()?
         && older_ts < start_ts
         && older.is_collapsible()
-        && !is_out_of_reach(start_ts, older_ts)
+        && !is_out_of_reach(start_ts, older.start_ts)
     {
         writer.delete_write(key, older_ts);
     }
     Ok(())
+}
+
+/// Saves the rollback record, if any, that a commit record is about to replace. Returns true if the
+/// commit record has to carry it as a flag.
+pub(crate) fn make_room_for_commit(
+    reader: &MvccReader<'_>,
+    writer: &mut MvccWriter,
+    key: &EncodedKey,
+    commit_ts: Timestamp,
+) -> Result<bool, TxnError> {
+    let Some(record) = reader.record_at(key, commit_ts)? else { return Ok(false) };
+    let is_displaced = record.kind == WriteKind::Rollback && record.start_ts != commit_ts;
+    if is_displaced {
+        // The lock has kept other commits out, so no replica has one above.
+        writer.put_write(key, first_free(reader, key, commit_ts)?, &record);
+    }
+    Ok(!is_displaced)
+}
+
+/// Returns true if the key has a rollback record of a transaction. Unlike
+/// [`MvccReader::own_record`], it does not read all newer records. So it may miss one that was
+/// written below the GC safe point, where no outcome can be settled.
+pub(crate) fn is_rolled_back(
+    reader: &MvccReader<'_>,
+    key: &EncodedKey,
+    start_ts: Timestamp,
+) -> Result<bool, TxnError> {
+    let mut position = start_ts;
+    while position < Timestamp::MAX
+        && let Some(record) = reader.record_at(key, position)?
+    {
+        if record.rolls_back(start_ts, position) {
+            return Ok(true);
+        }
+        position = position.next();
+    }
+    Ok(false)
+}
+
+/// Returns the first timestamp from `position` on at which the key has no record.
+fn first_free(
+    reader: &MvccReader<'_>,
+    key: &EncodedKey,
+    mut position: Timestamp,
+) -> Result<Timestamp, TxnError> {
+    while position < Timestamp::MAX && reader.record_at(key, position)?.is_some() {
+        position = position.next();
+    }
+    Ok(position)
 }

@@ -17,8 +17,8 @@
 //!         0x10  the short value has 256 bytes more than its length says
 //! ```
 //!
-//! A rollback has no commit timestamp and is stored at the start timestamp of its transaction. If a
-//! commit record needs the same place it stays, and its flag stands for the rollback.
+//! A rollback has no commit timestamp. It is stored at the start timestamp of its transaction, or
+//! [above it](mod@crate::rollback).
 
 use bytes::Bytes;
 use kiva_base::Timestamp;
@@ -124,6 +124,14 @@ impl Write {
     /// Returns true if the value is stored outside the record.
     pub fn has_long_value(&self) -> bool {
         self.kind == WriteKind::Put && self.short_value.is_none()
+    }
+
+    /// Returns true if the record at `position` says that this transaction is rolled back.
+    pub fn rolls_back(&self, start_ts: Timestamp, position: Timestamp) -> bool {
+        match self.kind {
+            WriteKind::Rollback => self.start_ts == start_ts,
+            _ => self.has_overlapped_rollback && position == start_ts,
+        }
     }
 
     /// Returns true if a newer rollback on the same key may replace the record.

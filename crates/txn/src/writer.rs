@@ -9,6 +9,7 @@ use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::reader::MvccReader;
 use crate::record::ValueFamily;
+use crate::rollback::RollbackBounds;
 use crate::write::{Write, WriteKind};
 
 /// Collects the changes of a command. Only this type knows the stored keys and column families.
@@ -17,6 +18,8 @@ pub struct MvccWriter {
     batch: WriteBatch,
     /// Version that must be able to read the new values.
     version: ClusterVersion,
+    /// Timestamp up to which the snapshot may lack records that other replicas have.
+    gc_watermark: Timestamp,
 }
 
 impl Default for MvccWriter {
@@ -33,7 +36,20 @@ impl MvccWriter {
 
     /// Creates an empty batch whose values are stored as a cluster of this version expects.
     pub fn for_version(version: ClusterVersion) -> Self {
-        Self { batch: WriteBatch::new(), version }
+        Self { batch: WriteBatch::new(), version, gc_watermark: Timestamp::ZERO }
+    }
+
+    /// Creates an empty batch that may get rollback records.
+    pub(crate) fn for_rollbacks(bounds: RollbackBounds) -> Self {
+        Self { gc_watermark: bounds.gc_watermark, ..Self::for_version(bounds.version) }
+    }
+
+    pub(crate) fn allows(&self, feature: Feature) -> bool {
+        self.version.allows(feature)
+    }
+
+    pub(crate) fn gc_watermark(&self) -> Timestamp {
+        self.gc_watermark
     }
 
     /// Returns true if a value belongs inside its lock and write records.

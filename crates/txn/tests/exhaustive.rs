@@ -279,8 +279,11 @@ impl Model {
                         commit_ts.map_or(TxnDecision::RolledBack, TxnDecision::Committed);
                     let request = Resolve::for_txn(*start_ts, decision, [key(key_index)]);
                     // The lock may be resolved already.
-                    let _ =
-                        next_state.apply_outcome(kiva_txn::resolve(&*state.snapshot(), &request));
+                    let _ = next_state.apply_outcome(kiva_txn::resolve(
+                        &*state.snapshot(),
+                        &request,
+                        Default::default(),
+                    ));
                     let remaining_keys: Vec<_> =
                         remaining_keys.iter().copied().filter(|it| *it != key_index).collect();
                     next_state.clients[number].stage = if remaining_keys.is_empty() {
@@ -396,7 +399,8 @@ impl Model {
             Request::Rollback(key_index) => {
                 let request = Rollback { keys: vec![key(key_index)], start_ts };
                 // Fails if the transaction is committed. The state checks notice a wrong result.
-                let _ = state.apply_outcome(kiva_txn::rollback(&*view, &request));
+                let _ =
+                    state.apply_outcome(kiva_txn::rollback(&*view, &request, Default::default()));
             }
         }
     }
@@ -588,7 +592,7 @@ fn check_txn(state: &mut State, number: usize, met_lock: MetLock, is_expired: bo
         verify_is_primary: true,
     };
     let view = state.snapshot();
-    let status = state.apply_outcome(kiva_txn::check_status(&*view, &check));
+    let status = state.apply_outcome(kiva_txn::check_status(&*view, &check, Default::default()));
     let client = &mut state.clients[number];
     client.stage = match status {
         Ok(TxnStatus::Committed { commit_ts }) => {
@@ -616,7 +620,8 @@ fn check_other_key(state: &mut State, number: usize, met_lock: MetLock, min_comm
     let request =
         CheckSecondaries { keys: vec![key(1 - met_lock.primary)], start_ts: met_lock.start_ts };
     let view = state.snapshot();
-    let found = state.apply_outcome(kiva_txn::check_secondaries(&*view, &request));
+    let found =
+        state.apply_outcome(kiva_txn::check_secondaries(&*view, &request, Default::default()));
     let resolving = |end| Stage::Resolving(met_lock.start_ts, end, vec![0, 1]);
     state.clients[number].stage = match found.expect("the check is never refused") {
         Secondaries::Committed { commit_ts } => resolving(Some(commit_ts)),

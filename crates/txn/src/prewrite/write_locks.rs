@@ -28,6 +28,7 @@ use crate::flaw::{self, TxnFlaw};
 use crate::lock::Lock;
 use crate::outcome::{Outcome, TxnError};
 use crate::reader::MvccReader;
+use crate::rollback::make_room_for_commit;
 use crate::write::Write;
 use crate::writer::MvccWriter;
 
@@ -228,12 +229,11 @@ impl AcceptedMutation<'_> {
             writer.delete_lock(&self.key);
         }
         let mut write = Write::from_lock(&lock).expect("no mutation is a pessimistic lock");
-        // As in `commit`, a transaction that started at exactly this timestamp may be rolled back
-        // on the key. An optimistic prewrite has already ensured that no record is newer than its
-        // start.
+        // As in `commit`, there may be a rollback record at exactly this timestamp. An optimistic
+        // prewrite has already ensured that no record is newer than its start.
         let is_free = request.for_update_ts.is_zero() && !request.skip_constraint_check;
         write.has_overlapped_rollback =
-            !is_free && reader.record_at(&self.key, commit_ts)?.is_some();
+            !is_free && make_room_for_commit(reader, writer, &self.key, commit_ts)?;
         writer.put_commit(reader, (&self.key, commit_ts), write)
     }
 }

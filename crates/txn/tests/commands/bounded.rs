@@ -204,7 +204,7 @@ fn the_search_for_a_transactions_record_ends_at_its_start() {
         let view = CountingSnapshot::of(&engine);
         let request =
             CheckSecondaries { keys: vec![numbered_key(0)], start_ts: Timestamp(start_ts) };
-        check_secondaries(&view, &request).unwrap().reply.unwrap();
+        check_secondaries(&view, &request, Default::default()).unwrap().reply.unwrap();
         let steps = view.steps();
         assert!((above..above + 5).contains(&steps), "{start_ts}: {steps}");
     }
@@ -232,7 +232,7 @@ fn resolve_all(engine: &MemoryEngine, decisions: &[(Timestamp, TxnDecision)]) ->
         let found = find_locks(&view, &request).unwrap().unwrap();
         assert!(found.resolve.locks.len() <= RESOLVE_LOCKS_MAX);
         assert!(view.steps() <= RESOLVE_LOCKS_EXAMINED_MAX + 1);
-        let outcome = resolve(&*engine.snapshot(), &found.resolve).unwrap();
+        let outcome = resolve(&*engine.snapshot(), &found.resolve, Default::default()).unwrap();
         outcome.reply.unwrap();
         assert!(outcome.batch.len() <= 3 * RESOLVE_LOCKS_MAX);
         engine.write(&outcome.batch).unwrap();
@@ -275,7 +275,7 @@ fn a_hundred_thousand_locks_are_resolved_in_bounded_batches() {
     let single_batch = many_locks(111_111);
     let keys = (0..111_111).filter(|n| n % 10 != 9).map(numbered_key);
     let request = Resolve::for_txn(Timestamp(10), decision, keys);
-    let outcome = resolve(&*single_batch.snapshot(), &request).unwrap();
+    let outcome = resolve(&*single_batch.snapshot(), &request, Default::default()).unwrap();
     single_batch.write(&outcome.batch).unwrap();
     assert!(contents(&engine) == contents(&single_batch), "batches change the result");
 }
@@ -352,15 +352,15 @@ fn a_lock_that_was_resolved_after_the_search_is_skipped() {
     let mut unlock = WriteBatch::new();
     unlock.delete(Cf::Lock, numbered_key(0).encode().as_bytes());
     engine.write(&unlock).unwrap();
-    let outcome = resolve(&*engine.snapshot(), &to_commit).unwrap();
+    let outcome = resolve(&*engine.snapshot(), &to_commit, Default::default()).unwrap();
     assert_eq!(outcome.reply, Ok(()));
     engine.write(&outcome.batch).unwrap();
-    let repeated = resolve(&*engine.snapshot(), &to_commit).unwrap();
+    let repeated = resolve(&*engine.snapshot(), &to_commit, Default::default()).unwrap();
     assert_eq!(repeated.reply, Ok(()));
     assert!(repeated.batch.is_empty());
 
     // The opposite decision fails.
-    let opposite = resolve(&*engine.snapshot(), &to_roll_back).unwrap();
+    let opposite = resolve(&*engine.snapshot(), &to_roll_back, Default::default()).unwrap();
     assert!(matches!(opposite.reply, Err(kiva_base::KeyError::Abort(_))));
     assert!(opposite.batch.is_empty());
 }

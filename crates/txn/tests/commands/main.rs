@@ -7,3 +7,4 @@ mod requests;
 mod scripts;
 mod shared;
 mod support;
+mod unequal_gc;

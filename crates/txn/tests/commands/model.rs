@@ -484,12 +484,12 @@ impl World {
                     keys: keys.iter().copied().map(key).collect(),
                     start_ts: start_ts(*txn),
                 };
-                let outcome = rollback(view, &request).unwrap();
+                let outcome = rollback(view, &request, Default::default()).unwrap();
                 (outcome.batch, result_of(outcome.reply, |()| StepResult::Ok), request.keys())
             }
             Step::CheckStatus { .. } => {
                 let request = check_status_of(step);
-                let outcome = check_status(view, &request).unwrap();
+                let outcome = check_status(view, &request, Default::default()).unwrap();
                 let result = result_of(outcome.reply, |status| match status {
                     TxnStatus::RolledBack { .. } => StepResult::RolledBack,
                     TxnStatus::Committed { commit_ts } => StepResult::Committed(commit_ts),
@@ -500,7 +500,7 @@ impl World {
             Step::CheckSecondaries { txn, keys } => {
                 let keys = keys.iter().copied().map(key).collect();
                 let request = CheckSecondaries { keys, start_ts: start_ts(*txn) };
-                let outcome = check_secondaries(view, &request).unwrap();
+                let outcome = check_secondaries(view, &request, Default::default()).unwrap();
                 let result = result_of(outcome.reply, |found| match found {
                     Secondaries::Locked(_) => StepResult::Alive,
                     Secondaries::Committed { commit_ts } => StepResult::Committed(commit_ts),
@@ -511,7 +511,7 @@ impl World {
             Step::Cleanup { txn, key: position, now } => {
                 let request =
                     Cleanup { key: key(*position), start_ts: start_ts(*txn), current_ts: *now };
-                let outcome = cleanup(view, &request).unwrap();
+                let outcome = cleanup(view, &request, Default::default()).unwrap();
                 let result = result_of(outcome.reply, |commit_ts| match commit_ts {
                     Some(commit_ts) => StepResult::Committed(commit_ts),
                     None => StepResult::RolledBack,
@@ -523,14 +523,14 @@ impl World {
                 let request = FindLocks { decisions: decisions.into(), range: KeyRange::ALL };
                 let found = find_locks(view, &request).unwrap().unwrap();
                 assert_eq!(found.remaining, None, "four keys are few");
-                let outcome = resolve(view, &found.resolve).unwrap();
+                let outcome = resolve(view, &found.resolve, Default::default()).unwrap();
                 let result = result_of(outcome.reply, |()| StepResult::Ok);
                 (outcome.batch, result, found.resolve.keys())
             }
             Step::ResolveKeys { txn, keys, commits } => {
                 let keys = keys.iter().copied().map(key);
                 let request = Resolve::for_txn(start_ts(*txn), self.decision(*txn, *commits), keys);
-                let outcome = resolve(view, &request).unwrap();
+                let outcome = resolve(view, &request, Default::default()).unwrap();
                 (outcome.batch, result_of(outcome.reply, |()| StepResult::Ok), request.keys())
             }
             Step::Heartbeat { txn, key: position, ttl_ms } => {

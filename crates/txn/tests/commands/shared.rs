@@ -132,7 +132,8 @@ impl World {
             }
             Step::RollBack { txn } => {
                 let request = Rollback { keys: vec![key()], start_ts: Timestamp(txn) };
-                let is_committed = self.apply(rollback(&*view, &request)).is_err();
+                let is_committed =
+                    self.apply(rollback(&*view, &request, Default::default())).is_err();
                 assert_eq!(is_committed, self.ended.get(&txn) == Some(&true));
                 self.end(txn, is_committed);
             }
@@ -181,7 +182,8 @@ impl World {
             let view = self.engine.snapshot();
             let request = FindLocks { decisions: decisions.clone(), range };
             let found = find_locks(&*view, &request).expect("records are valid").expect("in order");
-            self.apply(resolve(&*view, &found.resolve)).expect("the decisions are known");
+            self.apply(resolve(&*view, &found.resolve, Default::default()))
+                .expect("the decisions are known");
             remaining = found.remaining;
         }
         assert_eq!(remaining, None, "one step for each holder");

@@ -114,7 +114,8 @@ fn a_stored_rollback_from_the_future_does_not_block_its_key() {
     for ts in [Timestamp::new(NOW.physical_ms() + 86_400_000, 0), Timestamp::MAX] {
         let store = checking_store();
         let rollback = Rollback { keys: keys(), start_ts: ts };
-        let damage = kiva_txn::rollback(&*store.engine.snapshot(), &rollback).expect("memory");
+        let damage = kiva_txn::rollback(&*store.engine.snapshot(), &rollback, Default::default())
+            .expect("memory");
         store.engine.write(&damage.batch).expect("memory");
 
         assert!(execute(&store, put_at(START)).is_ok());

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use goldenscript::Argument;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{Assertion, KeyError, LockKind};
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_testkit::script::{self, Arguments, ScriptError};
@@ -34,6 +34,7 @@ use super::print;
 /// Memory engine on which a script runs.
 pub(crate) struct Runner {
     engine: MemoryEngine,
+    bounds: RollbackBounds,
 }
 
 impl goldenscript::Runner for Runner {
@@ -64,6 +65,7 @@ impl goldenscript::Runner for Runner {
             "scan_lock" => self.scan_lock(args),
             "cleanup" => self.cleanup(args),
             "gc" => self.gc(args),
+            "cluster" => self.cluster(args),
             "get_lock" => self.get_lock(args),
             "current_write" => self.current_write(args),
             "most_recent" => self.most_recent(args),
@@ -78,7 +80,7 @@ impl goldenscript::Runner for Runner {
 
 impl Runner {
     pub(crate) fn new() -> Self {
-        Self { engine: MemoryEngine::new() }
+        Self { engine: MemoryEngine::new(), bounds: RollbackBounds::default() }
     }
 
     /// get KEY ts=TS [isolation=rc|rc_check_ts] [resolved=TS,…] [committed=TS,…]
@@ -122,12 +124,20 @@ impl Runner {
         Ok(pairs(scan(&*self.engine.snapshot(), &request, &KeyRange::ALL, &rules)?, false))
     }
 
+    /// cluster version=N: sets the cluster version of later rollbacks
+    fn cluster(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
+        self.bounds.version = ClusterVersion(args.required("version")?.parse()?);
+        args.finish()?;
+        Ok(String::new())
+    }
+
     /// gc safe_point=TS [from=KEY] [to=KEY]: runs garbage collection to the end of the range; a
     /// batch with many records prints only their number
     fn gc(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
         let safe_point = args.timestamp("safe_point")?;
         let mut remaining = Some(range(&mut args)?);
         args.finish()?;
+        self.bounds.gc_watermark = self.bounds.gc_watermark.max(safe_point);
         let mut lines = String::new();
         let mut has_future_garbage = false;
         while let Some(range) = remaining {
@@ -311,7 +321,7 @@ impl Runner {
     /// rollback KEY… start_ts=TS
     fn rollback(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
         let request = Rollback { start_ts: args.timestamp("start_ts")?, keys: args.rest_keys()? };
-        let outcome = rollback(&*self.engine.snapshot(), &request)?;
+        let outcome = rollback(&*self.engine.snapshot(), &request, self.bounds)?;
         self.finish(outcome, |()| "ok".into())
     }
 
@@ -330,7 +340,7 @@ impl Runner {
             verify_is_primary: args.number_or("verify_is_primary", true)?,
         };
         args.finish()?;
-        let outcome = check_status(&*self.engine.snapshot(), &request)?;
+        let outcome = check_status(&*self.engine.snapshot(), &request, self.bounds)?;
         self.finish(outcome, |status| match status {
             TxnStatus::RolledBack { action } => format!("rolled back, action {action:?}"),
             TxnStatus::Committed { commit_ts } => format!("committed {}", print::ts(commit_ts)),
@@ -344,7 +354,7 @@ impl Runner {
     fn check_secondaries(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
         let start_ts = args.timestamp("start_ts")?;
         let request = CheckSecondaries { start_ts, keys: args.rest_keys()? };
-        let outcome = check_secondaries(&*self.engine.snapshot(), &request)?;
+        let outcome = check_secondaries(&*self.engine.snapshot(), &request, self.bounds)?;
         self.finish(outcome, |found| match found {
             Secondaries::Locked(locks) => {
                 let locks: Vec<_> = locks.iter().map(print::lock_info).collect();
@@ -378,7 +388,7 @@ impl Runner {
             && !keys.is_empty()
         {
             let request = Resolve::for_txn(start_ts, decision, keys);
-            let outcome = resolve(&*self.engine.snapshot(), &request)?;
+            let outcome = resolve(&*self.engine.snapshot(), &request, self.bounds)?;
             return self.finish(outcome, |()| "ok".into());
         }
         let mut output = String::new();
@@ -389,7 +399,7 @@ impl Runner {
                 Ok(found) => found,
                 Err(error) => return Ok(output + &print::key_error(&error)),
             };
-            let outcome = resolve(&*self.engine.snapshot(), &found.resolve)?;
+            let outcome = resolve(&*self.engine.snapshot(), &found.resolve, self.bounds)?;
             output += &self.apply(&outcome.batch)?;
             if let Err(error) = outcome.reply {
                 return Ok(output + &print::key_error(&error));
@@ -461,7 +471,7 @@ impl Runner {
             current_ts: args.timestamp_or("now", Timestamp::ZERO)?,
         };
         args.finish()?;
-        let outcome = cleanup(&*self.engine.snapshot(), &request)?;
+        let outcome = cleanup(&*self.engine.snapshot(), &request, self.bounds)?;
         self.finish(outcome, |commit_ts| match commit_ts {
             Some(ts) => format!("committed {}", print::ts(ts)),
             None => "rolled back".into(),
