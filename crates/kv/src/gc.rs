@@ -17,10 +17,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{KeyRange, RegionId, Timestamp};
+use kiva_base::{RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raftstore::meta;
-use kiva_txn::gc::{GcBatch, gc_range};
+use kiva_txn::gc::{GcBatch, GcCursor, gc_range};
 
 use crate::error::Error;
 use crate::executor::Executor;
@@ -62,12 +62,12 @@ impl GcWorker {
             if applied.is_some() && self.clean_regions.get(&region.id) == applied.as_ref() {
                 continue;
             }
-            let mut remaining = Some(region.range.clone());
+            let mut remaining = Some(GcCursor::from(region.range.clone()));
             let mut has_future_garbage = false;
-            while let Some(range) = remaining.clone() {
+            while let Some(cursor) = remaining.clone() {
                 let router = router.clone();
                 let step = move || {
-                    let step = || gc_step(&**router.engine(), &range, safe_point);
+                    let step = || gc_step(&**router.engine(), &cursor, safe_point);
                     router.gc_watermark().unless_installing(step).transpose()
                 };
                 match executor.run_blocking(step).await? {
@@ -95,8 +95,12 @@ impl GcWorker {
 }
 
 /// Finds and removes one batch of garbage.
-fn gc_step(engine: &dyn Engine, range: &KeyRange, safe_point: Timestamp) -> Result<GcBatch, Error> {
-    let garbage = gc_range(&*engine.snapshot(), range, safe_point)?;
+fn gc_step(
+    engine: &dyn Engine,
+    cursor: &GcCursor,
+    safe_point: Timestamp,
+) -> Result<GcBatch, Error> {
+    let garbage = gc_range(&*engine.snapshot(), cursor, safe_point)?;
     if !garbage.batch.is_empty() {
         engine.write(&garbage.batch)?;
     }

@@ -26,7 +26,7 @@ mod visible;
 use kiva_base::Timestamp;
 
 pub use compaction::CompactionGc;
-pub use range::{GcBatch, gc_range};
+pub use range::{GcBatch, GcCursor, gc_range};
 pub use visible::VisiblePairs;
 
 use crate::flaw::{self, TxnFlaw};

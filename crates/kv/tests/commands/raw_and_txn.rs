@@ -222,7 +222,7 @@ impl Clients {
     /// Removes the garbage below the safe point.
     fn collect_garbage(&self, safe_point: u64) {
         let engine = &self.store.engine;
-        let gc_batch = gc_range(&*engine.snapshot(), &KeyRange::ALL, Timestamp(safe_point));
+        let gc_batch = gc_range(&*engine.snapshot(), &KeyRange::ALL.into(), Timestamp(safe_point));
         engine.write(&gc_batch.expect("valid records").batch).expect("memory");
     }
 }

@@ -149,7 +149,8 @@ fn a_repetition_below_the_gc_watermark_is_too_old_and_no_conflict() {
     let router = store.executor.router();
     let watermark = Timestamp(40);
     router.gc_watermark().raise(watermark, &**router.engine()).expect("memory");
-    let garbage = kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL, watermark);
+    let garbage =
+        kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL.into(), watermark);
     router.engine().write(&garbage.expect("valid records").batch).expect("memory");
     let too_old = KeyError::TooOld { as_of: Timestamp(20) };
     assert_eq!(store.write(request).expect("the store works"), Err(vec![too_old]));

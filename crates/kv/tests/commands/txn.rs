@@ -340,7 +340,7 @@ fn transactions_below_the_gc_watermark_are_refused() {
     let router = store.executor.router();
     let at = Timestamp(10);
     router.gc_watermark().raise(at, &**router.engine()).expect("memory");
-    let gc_batch = kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL, at);
+    let gc_batch = kiva_txn::gc::gc_range(&*router.engine().snapshot(), &KeyRange::ALL.into(), at);
     let gc_batch = gc_batch.expect("valid records");
     assert_eq!(gc_batch.records, 2);
     router.engine().write(&gc_batch.batch).expect("memory");

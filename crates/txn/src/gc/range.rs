@@ -7,11 +7,26 @@ use kiva_base::{EncodedKey, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, WriteBatch};
 
 use super::{GcDecision, KeyGc};
-use crate::limits::{GC_BYTES_MAX, GC_RECORDS_MAX};
+use crate::limits::{GC_BYTES_MAX, GC_RECORDS_MAX, STEPS_BEFORE_SEEK};
 use crate::outcome::TxnError;
 use crate::reader::split_record_key;
 use crate::write::{Write, WriteKind};
 use crate::writer::MvccWriter;
+
+/// Part of an encoded range that is still to be searched.
+#[derive(Clone, Debug)]
+pub struct GcCursor {
+    range: KeyRange,
+    /// Key that the range begins within. Its older records alone do not show that all of them are
+    /// garbage, so the few that stay are searched again, from its newest one.
+    unfinished: Option<EncodedKey>,
+}
+
+impl From<KeyRange> for GcCursor {
+    fn from(range: KeyRange) -> Self {
+        Self { range, unfinished: None }
+    }
+}
 
 /// Garbage of the first part of a range.
 #[derive(Debug)]
@@ -21,8 +36,8 @@ pub struct GcBatch {
     pub batch: WriteBatch,
     /// Number of deleted records.
     pub records: usize,
-    /// Range still to be searched once the batch is written; `None` at the end.
-    pub remaining: Option<KeyRange>,
+    /// Start of the next search, once the batch is written; `None` at the end.
+    pub remaining: Option<GcCursor>,
     /// Set if records remain that become garbage at a later safe point, even without further
     /// writes.
     pub has_future_garbage: bool,
@@ -32,36 +47,49 @@ pub struct GcBatch {
 /// cannot be decoded stay: they may be raw data, or evidence of a fault.
 pub fn gc_range(
     view: &dyn EngineSnapshot,
-    range: &KeyRange,
+    cursor: &GcCursor,
     safe_point: Timestamp,
 ) -> Result<GcBatch, TxnError> {
+    let GcCursor { range, unfinished } = cursor;
+    let from = |start: Bytes| KeyRange::new(start, range.end().clone()).unwrap_or(KeyRange::EMPTY);
     let mut gc =
         RangeGc { safe_point, writer: MvccWriter::new(), records: 0, has_future_garbage: false };
-    let mut key = KeyGcState::new(EncodedKey(Bytes::new()), safe_point);
+    let first = unfinished.clone().unwrap_or_default();
+    let mut key = KeyGcState::new(first, safe_point);
     let mut scanned_bytes = 0;
-    let mut remaining = None;
+    let mut remaining = unfinished.as_ref().map(|key| GcCursor::from(from(key.0.clone())));
     let mut iter = view.iter_uncached(Cf::Write, range);
-    while let Some((stored, record)) = iter.next()? {
+    let is_key_complete = loop {
+        let Some((stored, record)) = iter.next()? else { break true };
         scanned_bytes += stored.len() + record.len();
         let Ok((encoded_key, commit_ts)) = split_record_key(Cf::Write, &stored) else { continue };
         let Ok(write) = Write::decode(&record) else { continue };
-        let is_next_key = encoded_key != key.encoded_key.as_bytes();
-        if is_next_key && !codec::is_encoded(encoded_key) {
-            continue;
-        }
-        if is_next_key {
-            let next = KeyGcState::new(EncodedKey(stored.slice(..encoded_key.len())), safe_point);
-            gc.finish(mem::replace(&mut key, next));
-        }
-        if gc.records >= GC_RECORDS_MAX || (is_next_key && scanned_bytes > GC_BYTES_MAX) {
-            // The newest versions of a key with many versions were checked; the next batch
-            // continues with the older ones.
-            remaining = KeyRange::new(key.encoded_key.0.clone(), range.end().clone());
-            break;
+        if encoded_key != key.encoded_key.as_bytes() {
+            if !codec::is_encoded(encoded_key) {
+                continue;
+            }
+            if unfinished.is_some() {
+                break true;
+            }
+            let next = EncodedKey(stored.slice(..encoded_key.len()));
+            if gc.records >= GC_RECORDS_MAX || scanned_bytes > GC_BYTES_MAX {
+                remaining = Some(from(next.0).into());
+                break true;
+            }
+            gc.finish(mem::replace(&mut key, KeyGcState::new(next, safe_point)));
+        } else if gc.records >= GC_RECORDS_MAX {
+            let unfinished = Some(key.encoded_key.clone());
+            remaining = Some(GcCursor { range: from(stored), unfinished });
+            break false;
         }
         gc.decide(&mut key, commit_ts, &write);
-    }
-    if remaining.is_none() {
+        // A hot key has far more versions above the safe point than below it.
+        if key.retained == STEPS_BEFORE_SEEK && commit_ts > safe_point {
+            let older = from(key.encoded_key.append_ts(safe_point).into());
+            iter = view.iter_uncached(Cf::Write, &older);
+        }
+    };
+    if is_key_complete {
         gc.finish(key);
     }
     let RangeGc { writer, records, has_future_garbage, .. } = gc;

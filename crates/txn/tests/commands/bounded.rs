@@ -182,6 +182,35 @@ fn a_scan_searches_for_locks_no_further_than_it_reads() {
 }
 
 #[test]
+fn garbage_collection_of_a_hot_key_costs_what_it_removes() {
+    const GARBAGE: u64 = 10_000;
+    const NEWER: usize = 30_000;
+    let engine = engine_with_versions(1, NEWER as u64, 0);
+    let key = numbered_key(0).encode();
+    let mut writer = MvccWriter::new();
+    for ts in 10..10 + GARBAGE {
+        writer.put_write(&key, Timestamp(ts + 1), &committed(ts));
+    }
+    let safe_point = Timestamp(2 * GARBAGE);
+    let delete = Write::new(write::WriteKind::Delete, safe_point.prev(), None);
+    writer.put_write(&key, safe_point, &delete);
+    engine.write(&writer.into_batch()).unwrap();
+    let mut steps = 0;
+    let mut remaining = Some(KeyRange::ALL.into());
+    while let Some(cursor) = remaining {
+        let view = CountingSnapshot::of(&engine);
+        let garbage = gc::gc_range(&view, &cursor, safe_point).unwrap();
+        engine.write(&garbage.batch).unwrap();
+        (steps, remaining) = (steps + view.steps(), garbage.remaining);
+        let request = Get { key: numbered_key(0), version: safe_point };
+        assert_eq!(get(&*engine.snapshot(), &request, &ReadRules::default()).unwrap(), Ok(None));
+    }
+    assert!(steps < GARBAGE as usize * 11 / 10, "{steps} steps");
+    let mut records = engine.snapshot().iter(Cf::Write, &KeyRange::ALL, Order::Forward);
+    assert_eq!(std::iter::from_fn(|| records.next().unwrap()).count(), NEWER);
+}
+
+#[test]
 fn a_get_opens_one_iterator() {
     let view = CountingSnapshot::of(&engine_with_versions(1, 1_000, 0));
     let request = Get { key: numbered_key(0), version: Timestamp(500_000) };

@@ -30,7 +30,7 @@ fn replica(gc_watermark: Timestamp) -> MemoryEngine {
     let delete = Write::new(WriteKind::Delete, Timestamp(15), None);
     writer.put_write(&key().encode(), DELETE_TS, &delete);
     engine.write(&writer.into_batch()).unwrap();
-    let garbage = gc::gc_range(&*engine.snapshot(), &KeyRange::ALL, gc_watermark).unwrap();
+    let garbage = gc::gc_range(&*engine.snapshot(), &KeyRange::ALL.into(), gc_watermark).unwrap();
     engine.write(&garbage.batch).unwrap();
     engine
 }

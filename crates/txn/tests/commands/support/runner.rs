@@ -135,13 +135,13 @@ impl Runner {
     /// batch with many records prints only their number
     fn gc(&mut self, mut args: Arguments<'_>) -> Result<String, ScriptError> {
         let safe_point = args.timestamp("safe_point")?;
-        let mut remaining = Some(range(&mut args)?);
+        let mut remaining = Some(range(&mut args)?.into());
         args.finish()?;
         self.bounds.gc_watermark = self.bounds.gc_watermark.max(safe_point);
         let mut lines = String::new();
         let mut has_future_garbage = false;
-        while let Some(range) = remaining {
-            let gc_batch = gc::gc_range(&*self.engine.snapshot(), &range, safe_point)?;
+        while let Some(cursor) = remaining {
+            let gc_batch = gc::gc_range(&*self.engine.snapshot(), &cursor, safe_point)?;
             self.engine.write(&gc_batch.batch)?;
             lines += &match gc_batch.records {
                 0..20 => print::batch(&gc_batch.batch),
