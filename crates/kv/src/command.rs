@@ -10,6 +10,7 @@ use kiva_base::{
     RegionId, Timestamp,
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
+use kiva_raftstore::proposal::Guard;
 use kiva_raftstore::router::RequestContext;
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::validate::NewerWrite;
@@ -322,6 +323,12 @@ pub trait WriteCommand: Command {
     /// Returns the timestamp of the commit that a reply acknowledges; zero if there is none.
     fn acknowledged_ts(_reply: &Self::Reply) -> Timestamp {
         Timestamp::ZERO
+    }
+
+    /// Returns a value that is dropped when the proposed batch is applied or has failed. That also
+    /// happens if the caller has gone.
+    fn until_applied(&self, _manager: &ConcurrencyManager) -> Option<Guard> {
+        None
     }
 
     /// Returns the batch to write, and the reply to send once it is applied.

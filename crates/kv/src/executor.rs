@@ -445,17 +445,23 @@ impl Executor {
         }
         let LatchedView { replica, view, latches } =
             self.shared.latch_and_view(ctx, &command, &mut timer).await?;
-        let Outcome { batch, reply } = match self.try_decide(ctx, &command, &view, Timestamp::ZERO)
-        {
-            Some(outcome) => outcome?,
-            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?.1?,
+        let outcome;
+        (command, outcome) = match self.try_decide(ctx, &command, &view, Timestamp::ZERO) {
+            Some(outcome) => (command, outcome),
+            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?,
         };
+        let Outcome { batch, reply } = outcome?;
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
         let commit_ts = C::acknowledged_ts(&reply);
         self.shared.check_commit_wait(ctx, commit_ts).await?;
         let replication = match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
-            Some(guard) => Either::Left(replica.propose(view.term, batch, guard)),
+            Some(mut guard) => {
+                if let Some(effect) = command.until_applied(&self.shared.concurrency) {
+                    guard = Box::new((effect, guard));
+                }
+                Either::Left(replica.propose(view.term, batch, guard))
+            }
             None => Either::Right(ready(Ok(()))),
         };
         self.shared.with_commit_wait(ctx, commit_ts, replication).await?;

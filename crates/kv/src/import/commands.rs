@@ -1,12 +1,14 @@
 //! Commands of imports: implementations of the command traits for the requests of `kiva_txn`.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Feature, Key, Timestamp};
+use kiva_base::{Feature, Key, KeyRange, Timestamp};
+use kiva_raftstore::proposal::Guard;
 use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, WriteVersions};
 
 use crate::command::{
     Command, KeyAccess, KeyVisitor, LatchKeys, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
+use crate::concurrency_manager::ConcurrencyManager;
 use crate::error::Error;
 
 impl Command for WriteVersions {
@@ -30,6 +32,22 @@ impl Command for WriteVersions {
     }
 }
 
+/// Import in the log. Reads may miss its versions until it is dropped, whatever their timestamp.
+struct ProposedImport {
+    manager: ConcurrencyManager,
+    /// Encoded range of its keys.
+    range: KeyRange,
+    commit_ts: Timestamp,
+}
+
+impl Drop for ProposedImport {
+    fn drop(&mut self) {
+        let max_ts = self.manager.max_ts().get();
+        self.manager.late_imports().on_written(self.range.clone(), self.commit_ts, max_ts);
+        self.manager.empty_ranges().on_import(max_ts);
+    }
+}
+
 impl WriteCommand for WriteVersions {
     /// Takes none: no version depends on what is stored, and all writers would wait for so many.
     fn latches(&self, _api: ApiVersion) -> LatchKeys {
@@ -46,6 +64,19 @@ impl WriteCommand for WriteVersions {
             .iter()
             .map(|(key, value)| key.as_bytes().len() + value.as_ref().map_or(0, bytes::Bytes::len));
         sizes.sum()
+    }
+
+    fn until_applied(&self, manager: &ConcurrencyManager) -> Option<Guard> {
+        // A flashback has a start of its own, and keeps reads out until it has committed.
+        let (first, _) = self.pairs.first().filter(|_| self.start_ts == self.commit_ts)?;
+        let (last, _) = self.pairs.last()?;
+        let end = Key(kiva_base::successor(last.as_bytes()));
+        let range = KeyRange::new(first.encode().0, end.encode().0)?;
+        Some(Box::new(ProposedImport {
+            manager: manager.clone(),
+            range,
+            commit_ts: self.commit_ts,
+        }))
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {

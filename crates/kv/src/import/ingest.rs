@@ -82,15 +82,7 @@ async fn write_prefix(
         versions.pairs.len()
     };
     let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
-    let range = key_range(&prefix)
-        .and_then(|keys| executor.txn_range(&Key(keys.start().clone()), &Key(keys.end().clone())));
-    let written = executor.write(ctx, prefix).await;
-    if let (Some(range), Ok(()) | Err(Error::Unknown)) = (range, &written) {
-        let manager = executor.concurrency_manager();
-        manager.late_imports().on_written(range, versions.commit_ts, manager.max_ts().get());
-        manager.empty_ranges().on_import(manager.max_ts().get());
-    }
-    written.map(|()| count)
+    executor.write(ctx, prefix).await.map(|()| count)
 }
 
 /// Returns the range from the first to the last key, if there are any.

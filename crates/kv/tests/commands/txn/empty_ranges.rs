@@ -5,7 +5,7 @@ use kiva_kv::future_ts::TimestampSource;
 use kiva_txn::CommitMode;
 
 use super::changes::{COVERED, watched_store};
-use super::import::import;
+use super::import::{import, import_and_leave};
 use super::*;
 
 /// Number of items that have passed through the queue.
@@ -109,6 +109,15 @@ fn a_scan_sees_an_import_below_the_timestamp_of_the_last_one() {
     let store = queue();
     import(&store, COVERED + 50, [("q0123x".into(), Some("imported".into()))]);
     assert_eq!(head(&store, SCANNED + 10), "q0123x=imported");
+}
+
+#[test]
+fn a_scan_sees_an_import_whose_client_has_disconnected() {
+    let store = queue();
+    import_and_leave(&store, COVERED + 50, ("q0123x".into(), Some("imported".into())));
+    // It follows the import in the log.
+    change(&store, &["z".into()], &put("v"), SCANNED + 10);
+    assert_eq!(head(&store, SCANNED + 20), "q0123x=imported");
 }
 
 kiva_testkit::witnesses! {

@@ -1,5 +1,6 @@
 //! Imports: uploads, their ingestion, and the search for duplicates.
 
+use futures_util::FutureExt;
 use kiva_kv::import::{Importer, Upload, UploadId};
 use kiva_kv::limits::{UPLOAD_IDLE_MAX, UPLOADS_MAX};
 use kiva_kv::{CommandContext, Refusal};
@@ -44,6 +45,17 @@ pub(crate) fn import(store: &Store, commit_ts: u64, pairs: impl IntoIterator<Ite
     let (importer, _directory) = importer(store, u64::MAX);
     upload(&importer, commit_ts, pairs).expect("a valid upload");
     block_on(importer.ingest(&store.ctx, ID)).expect("the store works");
+}
+
+/// Imports one pair for a client that disconnects as soon as it is proposed.
+pub(crate) fn import_and_leave(store: &Store, commit_ts: u64, pair: Version) {
+    let (importer, _directory) = importer(store, u64::MAX);
+    upload(&importer, commit_ts, [pair]).expect("a valid upload");
+    let proposed = store.executor.stats().proposed;
+    let mut ingest = Box::pin(importer.ingest(&store.ctx, ID));
+    while ingest.as_mut().now_or_never().is_none() && store.executor.stats().proposed == proposed {
+        std::thread::yield_now();
+    }
 }
 
 fn is_busy<T>(result: Result<T, Error>) -> bool {
