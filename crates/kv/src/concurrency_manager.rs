@@ -234,10 +234,9 @@ impl ConcurrencyManager {
         &self.shared.lock_waits
     }
 
-    /// Handles the removal of a range that no log entry reports.
-    pub(crate) fn forget_locks(&self, range: &KeyRange) {
-        let mut all = self.leader_regions();
-        for leader in all.values_mut() {
+    /// Handles the removal of a range from a region, which no log entry reports.
+    pub(crate) fn forget_locks(&self, region: RegionId, range: &KeyRange) {
+        if let Some(leader) = self.leader_regions().get_mut(&region) {
             leader.locks = OldestLocks::unknown();
             self.update_counted(&mut leader.memory_locks, |locks| locks.clear(range));
         }

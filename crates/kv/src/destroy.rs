@@ -36,7 +36,9 @@ impl Executor {
         for cf in client_families(self.api()) {
             self.destroy_in_family(*cf, range.clone()).await?;
         }
-        self.concurrency_manager().forget_locks(&range);
+        for (_, region) in self.router().ranges().iter().filter(|(it, _)| it.overlaps(&range)) {
+            self.concurrency_manager().forget_locks(*region, &range);
+        }
         // No log entry would repeat the removal after a crash, so it must be flushed.
         let engine = self.router().engine().clone();
         Ok(self.run_blocking(move || engine.flush()).await.map_err(|_| Error::Unknown)??)

@@ -295,8 +295,7 @@ impl Router {
         Ok(answer.await.map_err(|_| ProposalError::Unknown)??)
     }
 
-    /// Returns the ranges held by each region of this store, in key order, to check invariants in
-    /// tests.
+    /// Returns the ranges held by each region of this store, in key order.
     pub fn ranges(&self) -> Vec<(KeyRange, RegionId)> {
         self.shared.regions.ranges.all()
     }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use futures_executor::block_on;
-use kiva_base::{Clock, Moment, RaftTerm, RegionError, RegionId, Timestamp};
-use kiva_kv::{CommandContext, Error};
+use kiva_base::{Clock, Key, KeyRange, Moment, RaftTerm, RegionError, RegionId, Timestamp};
+use kiva_kv::{ApiVersion, CommandContext, Error};
+use kiva_raftstore::observer::{RegionObserver, RegionScan};
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{Commit, Get, MutationOp};
 
@@ -124,4 +125,18 @@ fn destroyed_locks_do_not_limit_the_safe_timestamp() {
     expect_safe_ts(&store, 40, 9);
     block_on(store.executor.destroy_range(&"a".into(), &"z".into())).expect("the store works");
     expect_safe_ts(&store, 50, 50);
+}
+
+/// A hibernating region would not scan its locks again, and so lose its safe timestamp.
+#[test]
+fn a_range_that_is_destroyed_elsewhere_does_not_stop_the_safe_timestamp() {
+    let range = KeyRange::new(Bytes::new(), Key::from("m").encode().0).expect("in order");
+    let store = Store::with(ApiVersion::V1, range);
+    let info = &store.executor.router().regions()[0];
+    let manager = store.executor.concurrency_manager();
+    let estimate = |ts| manager.on_timestamp(&info.region, info.term, Timestamp(ts));
+    let RegionScan(scan) = estimate(5).scan.expect("a new leader does not know its locks");
+    scan(&**store.executor.router().engine()).expect("memory");
+    block_on(store.executor.destroy_range(&"x".into(), &"z".into())).expect("the store works");
+    assert_eq!(estimate(50).safe_ts, Some(Timestamp(50)));
 }
