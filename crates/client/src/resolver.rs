@@ -185,10 +185,14 @@ pub(crate) fn resolve_locks<'a>(
             };
             match check_lock(core, &lock, reads_at, retry).await? {
                 LockStatus::Finished(outcome) => {
-                    resolve_txn(core, start_ts, outcome, locks, retry).await?;
-                    result.finished.push((lock.clone(), outcome));
-                    if is_long_job {
-                        retry.backoff.renew(core.clock.now());
+                    let resolved = resolve_txn(core, start_ts, outcome, locks, retry).await;
+                    if is_resolved(start_ts, resolved)? {
+                        result.finished.push((lock.clone(), outcome));
+                        if is_long_job {
+                            retry.backoff.renew(core.clock.now());
+                        }
+                    } else {
+                        result.alive.push(lock.clone());
                     }
                 }
                 LockStatus::Bypassed => retry.resolved_locks.push(start_ts),
@@ -198,6 +202,22 @@ pub(crate) fn resolve_locks<'a>(
         }
         Ok(result)
     })
+}
+
+/// Returns false if a key contradicts the outcome of its transaction, which is no error of the
+/// caller: it has to look at the key again. A lock may have been committed since it was met, and
+/// the primary's record collected, so that the transaction seems rolled back.
+fn is_resolved(
+    start_ts: Timestamp,
+    resolved: Result<(), ClientRequestError>,
+) -> Result<bool, ClientRequestError> {
+    match resolved {
+        Err(ClientRequestError::Key(error)) => {
+            tracing::debug!(%start_ts, %error, "a lock is not resolved");
+            Ok(false)
+        }
+        resolved => resolved.map(|()| true),
+    }
 }
 
 fn is_pessimistic(lock: &LockInfo) -> bool {
@@ -320,8 +340,9 @@ pub(crate) async fn resolve_async_commit(
     }
     let keys = std::iter::once(primary.primary.0.clone()).chain(secondaries).collect();
     let finish = ResolveKeys { start_ts, commit_ts: outcome, is_lite: true };
-    send_to_regions(core, &finish, keys, retry.clone()).await.map_err(|failure| failure.error)?;
-    Ok(Some(outcome))
+    let resolved = send_to_regions(core, &finish, keys, retry.clone()).await;
+    let resolved = resolved.map(drop).map_err(|failure| failure.error);
+    Ok(is_resolved(start_ts, resolved)?.then_some(outcome))
 }
 
 /// Checks the secondary locks of an async commit.

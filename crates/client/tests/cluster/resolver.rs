@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kiva_base::{Key, KeyRange};
+use kiva_base::{Key, KeyError, KeyRange};
+use kiva_client::rpc::KvReply;
 use kiva_client::{Client, CommitError, RetryCause, TxnReadError};
 use kiva_testkit::client_world::{CallFault, World};
 
@@ -89,6 +90,19 @@ fn a_pushed_transaction_takes_a_later_timestamp() {
         (committed.unwrap().unwrap(), read_ts)
     });
     assert!(commit_ts > read_ts);
+}
+
+/// Between the read and the check, the lock was committed and the primary's record collected.
+#[test]
+fn a_reader_does_not_fail_if_a_transaction_that_seemed_rolled_back_is_committed() {
+    let world = World::txn(&["m"]);
+    let client = world.client();
+    write(&world, &client, &["a", "z"]);
+    crash_after(&world, 2, &["a", "z"]);
+    world.advance_clock(Duration::from_secs(4));
+    let committed = KeyError::Abort("the transaction is committed".into());
+    world.fault("KvResolveLock", CallFault::Answer(KvReply::ResolveLocks(Err(committed))));
+    assert_eq!(get(&world, &client, "z"), Ok(Some("z".into())));
 }
 
 #[test]
