@@ -64,7 +64,7 @@ fn force_merges(config: &mut SimConfig) {
 /// Sums up a number that the verdicts of all runs report under this name.
 fn sum_of_verdicts(runs: &[RunSummary], name: &str) -> u64 {
     let count = |run: &RunSummary| {
-        let words: Vec<_> = run.verdict.split([' ', ',']).collect();
+        let words: Vec<_> = run.verdict.split([' ', ',', ';']).collect();
         let found = words.windows(2).find(|pair| pair[1] == name);
         found.and_then(|pair| pair[0].parse::<u64>().ok()).expect("the verdict has this number")
     };
@@ -91,6 +91,25 @@ fn seeds_draw_every_api_version_that_serves_a_workload() {
                 .unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name()));
             assert_eq!(run.verdict.ends_with("keyspace scans"), api == V2, "{}", run.verdict);
         }
+    }
+}
+
+/// Every fourth seed runs on the LSM tree.
+#[test]
+fn all_features_together_equal_a_replay_of_their_commits() {
+    let pass = |seed: u64| {
+        pass_with([seed], WorkloadKind::Swarm, FAULT_TIME, |config| {
+            if seed % 4 == 3 {
+                config.use_tree(seed);
+            }
+        })
+    };
+    let runs = Vec::from_iter((0..seeds().div_ceil(2)).flat_map(pass));
+    for name in ["committed", "failed", "read"] {
+        assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
+    }
+    for name in ["bulk", "fed"] {
+        assert!(runs.len() < 10 || sum_of_verdicts(&runs, name) > 0, "no {name}");
     }
 }
 
