@@ -1,6 +1,8 @@
 //! Backups, a log and restores of many moments, while clients move money between accounts.
 
 use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kiva_client::{Client, Timestamp};
@@ -54,10 +56,12 @@ async fn every_moment_of_a_bank_is_restored_also_after_a_crash_of_the_log() {
     source.ctl("region split --mode txn bank/07 bank/14").done();
     commit(&source.client, "bank/00", TOTAL.to_string()).await;
     let mut load = JoinSet::new();
+    let is_stopped = Arc::new(AtomicBool::new(false));
     for first in [0, 1_000_003] {
         let client = source.client.clone();
+        let is_stopped = is_stopped.clone();
         load.spawn(async move {
-            for turn in first.. {
+            for turn in (first..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
                 // Conflicts are expected, and change nothing.
                 drop(transfer(&client, turn).await);
             }
@@ -83,7 +87,9 @@ async fn every_moment_of_a_bank_is_restored_also_after_a_crash_of_the_log() {
     assert!(safe_point <= log_end(), "the log keeps the versions that it has not copied");
     let _log = start_log();
     observe(&source, &mut moments).await;
-    load.shutdown().await;
+    // A commit that is dropped could still take effect after the last read.
+    is_stopped.store(true, Ordering::Relaxed);
+    load.join_all().await;
     let last = txn_pairs(&source.client, "bank/").await;
     eventually(async || (log_end() > last.0).then_some(())).await;
 
