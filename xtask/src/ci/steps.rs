@@ -92,7 +92,9 @@ pub(super) const STEPS: &[CiStep] = &[
         ci.test("-- --skip witnesses::", &[("KIVA_SIM_SEEDS", SEEDS)])
     }),
     landing("processes", Foreground, 8, |ci| {
-        Ok(ci.cargo("build --locked --examples")? && ci.test(PROCESS_TESTS, &[])?)
+        // Their failures are hard to repeat, so each message must stand beside the test's name.
+        let tests = format!("{PROCESS_TESTS} -- --nocapture");
+        Ok(ci.cargo("build --locked --examples")? && ci.test(&tests, &[])?)
     }),
     landing("upgrade", Background, 4, |ci| ci.script(&format!("compat/upgrade {LAST_RELEASE}"))),
     landing("history", Background, 2, |ci| ci.compat("history")),
