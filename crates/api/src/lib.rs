@@ -19,6 +19,7 @@
 
 pub mod admission;
 pub mod commands;
+pub mod flaw;
 pub mod placement;
 pub mod store;
 pub mod wire;

@@ -155,8 +155,9 @@ pub mod scan_lock;
 pub mod stamp_locks;
 pub mod validate;
 
-pub mod flaw;
 pub mod gc;
+
+pub use kiva_api::flaw;
 
 use kiva_base::Timestamp;
 

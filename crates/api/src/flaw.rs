@@ -8,7 +8,7 @@ use std::cell::Cell;
 use kiva_base::flaw::SeededFlaws;
 
 kiva_base::seeded_flaws! {
-    /// Bug in the transaction rules or in the executor. Each variant breaks one rule.
+    /// Bug in the transaction rules, the executor or the client. Each variant breaks one rule.
     pub enum TxnFlaw {
         /// A late prewrite succeeds although its transaction was rolled back.
         PrewriteAfterRollback,
