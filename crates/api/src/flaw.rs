@@ -77,6 +77,18 @@ kiva_base::seeded_flaws! {
         ReservationsIgnored,
         /// A scan skips a range that was empty, although keys were committed there since.
         ScanIgnoresRefilledRange,
+        /// A prewrite accepts a lock that was lost, and taken again over a newer write.
+        RenewedLockUnchecked,
+        /// A key that was written before its lock is not checked against the snapshot.
+        LockExcusesConflict,
+        /// An atomic operation conflicts with nothing although its key was read.
+        AtomicIgnoresRead,
+        /// A client that cannot fall back to two phases is told to.
+        FallbackForEveryClient,
+        /// A rollback rewrites or replaces the record at its start timestamp.
+        RollbackReplacesRecord,
+        /// Caches learn of an import only if its caller waits for the reply.
+        ImportNotedByCaller,
     }
 }
 

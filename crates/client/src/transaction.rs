@@ -21,6 +21,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::flaw::{self, TxnFlaw};
 use kiva_api::store::{AtomicOp, MutationOp};
 use kiva_base::{IgnorePoison, Key, KeyRange, Order, Timestamp};
 
@@ -284,7 +285,7 @@ impl Transaction {
     /// Adds keys with atomic operations to the conflict check if they were read from the snapshot:
     /// the operation may rest on what was read.
     fn check_if_read(&mut self, keys: BTreeSet<Key>) {
-        if !keys.is_empty() {
+        if !keys.is_empty() && !flaw::has(TxnFlaw::AtomicIgnoresRead) {
             for key in self.reads.update(|reads| reads.among(keys)) {
                 self.lock(key);
             }

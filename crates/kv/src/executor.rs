@@ -457,7 +457,9 @@ impl Executor {
         self.shared.check_commit_wait(ctx, commit_ts).await?;
         let replication = match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
             Some(mut guard) => {
-                if let Some(effect) = command.until_applied(&self.shared.concurrency) {
+                if !flaw::has(TxnFlaw::ImportNotedByCaller)
+                    && let Some(effect) = command.until_applied(&self.shared.concurrency)
+                {
                     guard = Box::new((effect, guard));
                 }
                 Either::Left(replica.propose(view.term, batch, guard))
@@ -465,6 +467,9 @@ impl Executor {
             None => Either::Right(ready(Ok(()))),
         };
         self.shared.with_commit_wait(ctx, commit_ts, replication).await?;
+        if flaw::has(TxnFlaw::ImportNotedByCaller) {
+            drop(command.until_applied(&self.shared.concurrency));
+        }
         Ok(reply)
     }
 

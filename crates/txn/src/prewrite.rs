@@ -227,11 +227,14 @@ impl<'a> PrewriteChecker<'a> {
                 let expected = self.request.expected_for_update.get(&position);
                 if let Some(seen_ts) = expected
                     && !self.has_protected(&key, lock.for_update_ts, *seen_ts)?
+                    && !flaw::has(TxnFlaw::RenewedLockUnchecked)
                 {
                     return Ok(KeyCheck::Refuse(pessimistic_lock_lost(start_ts, mutation)));
                 }
                 // The write rests on the snapshot, and the lock may have ignored a newer one.
-                if action == PessimisticAction::ConstraintCheck {
+                if action == PessimisticAction::ConstraintCheck
+                    && !flaw::has(TxnFlaw::LockExcusesConflict)
+                {
                     let newest = self.newest_record(&key)?;
                     if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
                         return Ok(KeyCheck::Refuse(conflict));

@@ -28,6 +28,7 @@ use kiva_base::error::KeyError;
 use kiva_base::{ClusterVersion, EncodedKey, Feature, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
+use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
@@ -167,7 +168,9 @@ fn write_rollback(
     start_ts: Timestamp,
     protection: Protection,
 ) -> Result<(), TxnError> {
-    let position = if writer.allows(Feature::DisplacedRollbacks) {
+    let displaces =
+        writer.allows(Feature::DisplacedRollbacks) && !flaw::has(TxnFlaw::RollbackReplacesRecord);
+    let position = if displaces {
         first_free(reader, key, start_ts.max(writer.gc_watermark().next()))?
     } else {
         match reader.record_at(key, start_ts)? {

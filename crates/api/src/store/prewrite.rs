@@ -7,6 +7,8 @@ use bytes::Bytes;
 use kiva_base::error::Assertion;
 use kiva_base::{Key, KeyRange, Timestamp};
 
+use crate::flaw::{self, TxnFlaw};
+
 /// Request to lock keys of a transaction together with their new values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Prewrite {
@@ -44,7 +46,9 @@ impl Prewrite {
     /// timestamp. Those that do send a bound for it. The official Rust client sends none, and would
     /// report the mere locks as a commit.
     pub fn accepts_fallback(&self) -> bool {
-        !self.min_commit_ts.is_zero() || !self.max_commit_ts.is_zero()
+        !self.min_commit_ts.is_zero()
+            || !self.max_commit_ts.is_zero()
+            || flaw::has(TxnFlaw::FallbackForEveryClient)
     }
 }
 

@@ -312,4 +312,5 @@ fn an_operation_does_not_conflict_after_other_reads() {
 kiva_testkit::witnesses! {
     TxnFlaw::AtomicRepeatsCommit => an_addition_is_applied_once_whichever_answer_is_lost,
     TxnFlaw::AtomicIgnoresEarlierOfBatch => additions_that_wait_for_the_disk_share_a_log_entry,
+    TxnFlaw::AtomicIgnoresRead => an_operation_conflicts_if_its_key_was_read_from_the_snapshot,
 }

@@ -280,3 +280,9 @@ fn a_lock_excuses_a_newer_write_only_once_a_call_has_returned_its_value() {
         assert_eq!(world.run(txn.commit()).is_ok(), has_seen_it);
     }
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::RenewedLockUnchecked => a_lock_that_is_lost_and_taken_again_loses_no_update,
+    TxnFlaw::LockExcusesConflict =>
+        a_key_that_was_written_before_its_lock_is_checked_against_the_snapshot,
+}

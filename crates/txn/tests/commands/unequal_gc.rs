@@ -71,3 +71,10 @@ fn a_rollback_does_not_hide_a_commit_that_only_the_leader_has_collected() {
     let found = on_follower(Timestamp(15), [SAFE_POINT, Timestamp::ZERO], ClusterVersion::CURRENT);
     assert_eq!(found, (None, OwnRecord::Committed { commit_ts: DELETE_TS }));
 }
+
+kiva_testkit::witnesses! {
+    TxnFlaw::RollbackReplacesRecord => [
+        a_rollback_does_not_bring_back_a_put_that_a_follower_has_collected,
+        a_rollback_does_not_replace_a_delete_that_only_the_leader_has_collected,
+    ],
+}

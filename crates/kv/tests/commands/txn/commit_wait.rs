@@ -315,4 +315,6 @@ kiva_testkit::witnesses! {
     TxnFlaw::ValidationInTheFuture =>
         a_serializable_transaction_commits_in_one_phase_only_in_the_past,
     TxnFlaw::NoCommitWait => a_commit_above_a_read_in_the_future_is_visible_once_it_is_acknowledged,
+    TxnFlaw::FallbackForEveryClient =>
+        without_the_scheduler_a_client_that_knows_no_fallback_is_refused,
 }

@@ -113,8 +113,10 @@ fn a_scan_sees_an_import_below_the_timestamp_of_the_last_one() {
 
 #[test]
 fn a_scan_sees_an_import_whose_client_has_disconnected() {
-    let store = queue();
-    import_and_leave(&store, COVERED + 50, ("q0123x".into(), Some("imported".into())));
+    let has_left = |store: &Store| {
+        import_and_leave(store, COVERED + 50, ("q0123x".into(), Some("imported".into())))
+    };
+    let store = std::iter::repeat_with(queue).find(has_left).expect("the attempts do not end");
     // It follows the import in the log.
     change(&store, &["z".into()], &put("v"), SCANNED + 10);
     assert_eq!(head(&store, SCANNED + 20), "q0123x=imported");
@@ -123,4 +125,5 @@ fn a_scan_sees_an_import_whose_client_has_disconnected() {
 kiva_testkit::witnesses! {
     TxnFlaw::ScanIgnoresRefilledRange =>
         a_scan_sees_keys_and_locks_that_appear_among_the_deleted_ones,
+    TxnFlaw::ImportNotedByCaller => a_scan_sees_an_import_whose_client_has_disconnected,
 }

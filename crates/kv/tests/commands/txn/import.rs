@@ -47,15 +47,21 @@ pub(crate) fn import(store: &Store, commit_ts: u64, pairs: impl IntoIterator<Ite
     block_on(importer.ingest(&store.ctx, ID)).expect("the store works");
 }
 
-/// Imports one pair for a client that disconnects as soon as it is proposed.
-pub(crate) fn import_and_leave(store: &Store, commit_ts: u64, pair: Version) {
+/// Imports one pair for a client that disconnects as soon as it is proposed. Returns false if the
+/// store's thread has answered even sooner.
+pub(crate) fn import_and_leave(store: &Store, commit_ts: u64, pair: Version) -> bool {
     let (importer, _directory) = importer(store, u64::MAX);
     upload(&importer, commit_ts, [pair]).expect("a valid upload");
     let proposed = store.executor.stats().proposed;
     let mut ingest = Box::pin(importer.ingest(&store.ctx, ID));
-    while ingest.as_mut().now_or_never().is_none() && store.executor.stats().proposed == proposed {
+    while store.executor.stats().proposed == proposed {
+        if let Some(result) = ingest.as_mut().now_or_never() {
+            result.expect("a valid upload");
+            return false;
+        }
         std::thread::yield_now();
     }
+    true
 }
 
 fn is_busy<T>(result: Result<T, Error>) -> bool {
