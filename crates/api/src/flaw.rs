@@ -89,6 +89,8 @@ kiva_base::seeded_flaws! {
         RollbackReplacesRecord,
         /// Caches learn of an import only if its caller waits for the reply.
         ImportNotedByCaller,
+        /// A store reports a written commit as unknown after seconds without the scheduler.
+        CommitWaitGivesUp,
     }
 }
 

@@ -454,7 +454,10 @@ impl Executor {
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
         let commit_ts = C::acknowledged_ts(&reply);
-        self.shared.check_commit_wait(ctx, commit_ts).await?;
+        // A repetition writes nothing, and a refusal would deny the commit that it has found.
+        if !batch.is_empty() {
+            self.shared.check_commit_wait(ctx, commit_ts).await?;
+        }
         let replication = match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
             Some(mut guard) => {
                 if !flaw::has(TxnFlaw::ImportNotedByCaller)

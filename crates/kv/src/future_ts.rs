@@ -144,7 +144,15 @@ impl FutureTsCheck {
 
     /// Waits until `ts` [is past](Self::is_past), for at most [`FUTURE_TS_WAIT_MAX`].
     pub(crate) async fn wait_until_past(&self, ts: Timestamp) -> Result<(), RegionError> {
-        let until = self.clock.now() + FUTURE_TS_WAIT_MAX;
+        self.wait_with_deadline(ts, self.clock.now() + FUTURE_TS_WAIT_MAX).await
+    }
+
+    /// Waits until `ts` [is past](Self::is_past), and fails at `until`.
+    pub(crate) async fn wait_with_deadline(
+        &self,
+        ts: Timestamp,
+        until: Moment,
+    ) -> Result<(), RegionError> {
         loop {
             let has_answered = self.fetch_up_to(ts.prev()).await;
             if self.is_past(ts) {

@@ -96,6 +96,10 @@ pub const HORIZON_AHEAD_MAX_MS: u64 = 2_000;
 /// Longest wait for the scheduler to reach a timestamp. It outlasts an election of the scheduler.
 pub const FUTURE_TS_WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// The same for a commit that is written, if its request has no deadline. TiKV's clients have
+/// closed the call by then.
+pub const WRITTEN_COMMIT_WAIT: Duration = Duration::from_secs(60);
+
 /// Delay before a scheduler that has not answered is asked for a timestamp again.
 pub const TIMESTAMP_RETRY_DELAY: Duration = Duration::from_millis(20);
 

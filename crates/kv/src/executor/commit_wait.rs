@@ -9,6 +9,7 @@ use kiva_txn::flaw::{self, TxnFlaw};
 use super::Shared;
 use crate::command::{CommandContext, WriteCommand};
 use crate::error::Error;
+use crate::limits::{FUTURE_TS_WAIT_MAX, WRITTEN_COMMIT_WAIT};
 
 impl Shared {
     /// Rejects a commit that could be written but not acknowledged, so that its outcome is known.
@@ -33,9 +34,16 @@ impl Shared {
         if !self.must_wait(ctx, commit_ts) {
             return replication.await;
         }
+        let now = self.clock.now();
+        // Clients do not repeat a commit with an unknown outcome, so it gets all their time.
+        let until = if flaw::has(TxnFlaw::CommitWaitGivesUp) {
+            now + FUTURE_TS_WAIT_MAX
+        } else {
+            ctx.deadline.unwrap_or(now + WRITTEN_COMMIT_WAIT)
+        };
         let wait = async {
             // The commit may be written, so no error may say that it was not executed.
-            let waited = self.concurrency.future_ts().wait_until_past(commit_ts).await;
+            let waited = self.concurrency.future_ts().wait_with_deadline(commit_ts, until).await;
             waited.map_err(|_| ProposalError::Unknown)
         };
         Box::pin(try_join(replication, wait)).await.map(drop)

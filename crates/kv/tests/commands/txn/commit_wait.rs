@@ -269,7 +269,8 @@ fn without_the_scheduler_reads_continue_and_no_commit_is_acknowledged() {
     let Store { executor, ctx, clock, .. } = &timed.store;
     timed.oracle.is_down.store(true, Ordering::SeqCst);
     let began = clock.now();
-    let written = timed.run(executor.write(ctx, timed.put("a", CommitMode::OnePhase)));
+    let impatient = CommandContext { deadline: Some(began + FUTURE_TS_WAIT_MAX), ..ctx.clone() };
+    let written = timed.run(executor.write(&impatient, timed.put("a", CommitMode::OnePhase)));
     assert!(matches!(written, Err(Error::Unknown)), "{written:?}");
     assert!(clock.now().since(began) >= FUTURE_TS_WAIT_MAX);
 
@@ -290,6 +291,32 @@ fn without_the_scheduler_reads_continue_and_no_commit_is_acknowledged() {
 
     timed.oracle.is_down.store(false, Ordering::SeqCst);
     assert_eq!(timed.run(executor.write(ctx, commit)).unwrap(), Ok(commit_ts));
+}
+
+#[test]
+fn a_written_commit_and_its_repetition_outlast_a_restart_of_the_scheduler() {
+    for timeout in [Some(Duration::from_secs(20)), None] {
+        let timed = TimedStore::new();
+        let Store { executor, ctx, clock, .. } = &timed.store;
+        let ctx = &CommandContext { deadline: timeout.map(|it| clock.now() + it), ..ctx.clone() };
+        let put = timed.put("k", CommitMode::TwoPhases);
+        let start_ts = put.start_ts;
+        timed.store.write(put).unwrap().unwrap();
+        let commit_ts = timed.oracle.allocate();
+        let commit = Commit { keys: vec!["k".into()], start_ts, commit_ts };
+
+        timed.oracle.is_down.store(true, Ordering::SeqCst);
+        let mut commits = [(); 2].map(|()| Box::pin(executor.write(ctx, commit.clone())));
+        for _ in 0..190 {
+            assert!(commits.iter_mut().all(|commit| timed.poll(commit.as_mut()).is_pending()));
+            clock.advance(Duration::from_millis(100));
+        }
+        timed.oracle.is_down.store(false, Ordering::SeqCst);
+        clock.advance(Duration::from_millis(100));
+        for commit in commits {
+            assert_eq!(block_on(commit).unwrap(), Ok(commit_ts));
+        }
+    }
 }
 
 /// The official Rust client would report the locks of a fallback as a commit.
@@ -317,4 +344,6 @@ kiva_testkit::witnesses! {
     TxnFlaw::NoCommitWait => a_commit_above_a_read_in_the_future_is_visible_once_it_is_acknowledged,
     TxnFlaw::FallbackForEveryClient =>
         without_the_scheduler_a_client_that_knows_no_fallback_is_refused,
+    TxnFlaw::CommitWaitGivesUp =>
+        a_written_commit_and_its_repetition_outlast_a_restart_of_the_scheduler,
 }
