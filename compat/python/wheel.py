@@ -8,11 +8,14 @@ crash the interpreter randomly at exit, so this script exits without any cleanup
 
 import asyncio
 import inspect
+import json
 import os
 import subprocess
 import sys
 import time
 import traceback
+import urllib.error
+import urllib.request
 import warnings
 
 import tikv_client
@@ -59,6 +62,16 @@ def commit(client, items, deleted=()):
 
 def now(client):
     return client.snapshot(client.current_timestamp(), pessimistic=False)
+
+
+def call_service(method, **request):
+    """Returns the response of Kiva's transaction service, or its error."""
+    url = f"http://{ADDRESSES[0]}/kiva/v1/txn/{method}"
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        return json.load(opener.open(url, json.dumps(request).encode()))
+    except urllib.error.HTTPError as error:
+        return json.load(error)
 
 
 def refused(action):
@@ -194,6 +207,18 @@ def check_txn_conflict():
     assert "conflict" in error.lower(), error
     assert now(client).get(k(1)) == value(1)
     assert now(client).get(k(2)) is None
+
+
+def check_txn_waits_for_a_reservation():
+    client, k = txn_client(b"reserved-")
+    # A transaction that loses after half a second reserves its key for two.
+    start_ts = client.current_timestamp() - (500 << 18)
+    commit(client, {k(1): value(2)})
+    delete = {"op": "delete", "key": k(1).decode()}
+    conflict = call_service("commit", start_ts=str(start_ts), mutations=[delete])
+    assert "start_ts" in call_service("begin", retry=conflict["retry"])
+    commit(client, {k(1): value(3)})
+    assert now(client).get(k(1)) == value(3)
 
 
 def check_txn_insert():

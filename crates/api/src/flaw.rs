@@ -91,6 +91,8 @@ kiva_base::seeded_flaws! {
         ImportNotedByCaller,
         /// A store reports a written commit as unknown after seconds without the scheduler.
         CommitWaitGivesUp,
+        /// A reservation fails the write of a client that does not retry.
+        ReservationRefusesAll,
     }
 }
 

@@ -6,6 +6,7 @@ mod empty_ranges;
 mod flashback;
 mod future_ts;
 pub(crate) mod import;
+mod reservations;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
