@@ -1,7 +1,8 @@
 //! Checked history of the official Rust and Go clients, in every commit mode, while links are cut.
 //!
 //! Each client has a worker for each mode, and all workers append to the same few lists. Any
-//! transaction may fail during a cut; before and after it, every worker must commit.
+//! transaction may fail during a cut; before and after it, every worker must commit. It must also
+//! do so while one store stays without the scheduler.
 //! `compat/run history` supplies the namespaces and the Go program.
 
 mod checker;
@@ -53,6 +54,11 @@ fn no_cut_link_causes_an_anomaly() {
         in_every_mode(|mode| commit_shared_lists(&recorder, mode));
         report("healed");
     }
+    place_leaders(&cluster);
+    network::cut(0, Link::Scheduler);
+    report("cut from Scheduler for good");
+    in_every_mode(|mode| drop(retry(|| recorder.execute(plans::append_new(mode, 0)))));
+    report("leaders handed over");
     recorder.check();
 }
 

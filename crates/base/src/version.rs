@@ -89,6 +89,8 @@ pub enum Feature {
     BackupWorkers,
     /// Rollback records above the start timestamp of their transaction.
     DisplacedRollbacks,
+    /// Messages by which a store without the scheduler finds successors for its leaders.
+    LeaderHandover,
 }
 
 impl Feature {
@@ -114,6 +116,7 @@ impl Feature {
         Self::ZoneSettings,
         Self::BackupWorkers,
         Self::DisplacedRollbacks,
+        Self::LeaderHandover,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -148,6 +151,7 @@ impl Feature {
             Self::ZoneSettings => (5, "zone-settings"),
             Self::BackupWorkers => (5, "backup-workers"),
             Self::DisplacedRollbacks => (6, "displaced-rollbacks"),
+            Self::LeaderHandover => (6, "leader-handover"),
         };
         (ClusterVersion(since), name)
     }

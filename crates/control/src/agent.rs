@@ -1,12 +1,13 @@
 //! Work of a running store with the scheduler: heartbeats, reports, and cleanup after transactions.
 
 mod cleanup;
+mod handover;
 mod heartbeats;
 mod node_reports;
 mod requests;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -22,6 +23,7 @@ use kiva_raftstore::snapshot::{RateOverride, SnapshotDir};
 use kiva_scheduler::Store;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 
+use self::handover::Contact;
 use crate::limits::{IDLE_SAFE_TS_INTERVAL, SAFE_POINT_POLL_INTERVAL, STORE_HEARTBEAT_INTERVAL};
 use crate::port::{ClientFactory, SchedulerCalls};
 use crate::report_queue::ReportQueue;
@@ -85,9 +87,11 @@ impl StoreAgent {
     /// and cleans up after clients. Returns when the store has to stop, because a recovery has
     /// declared it lost.
     pub async fn run(&self, connect: ClientFactory) {
+        let contact = Mutex::new(Contact::new(self.clock().now()));
         first_of([
             Box::pin(self.run_heartbeats()),
-            Box::pin(self.report_node()),
+            Box::pin(self.report_node(&contact)),
+            Box::pin(self.hand_over_leaders(&contact)),
             Box::pin(self.resolve_orphan_locks(connect)),
             Box::pin(self.collect_garbage()),
             Box::pin(self.advance_idle_safe_ts()),

@@ -55,6 +55,13 @@ pub const STALE_REPLICA_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// interval and a half.
 pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
 
+/// Time of regular answers after which a store offers to take over leaders. If the scheduler has
+/// just returned, every store that can reach it has done so by then.
+pub(crate) const CONTACT_STEADY_AFTER: Duration = Duration::from_secs(5);
+
+/// Interval of the rounds of such a handover, each of which moves up to 256 leaders.
+pub(crate) const HANDOVER_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Shortest and longest interval between rounds of garbage collection. In a round every store
 /// scans its locks.
 pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(600);

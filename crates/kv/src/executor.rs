@@ -198,6 +198,16 @@ impl Executor {
         self.shared.concurrency.future_ts().observe(ts, requested_at);
     }
 
+    /// Records a timestamp that another store has from the scheduler.
+    pub fn observe_relayed_timestamp(&self, ts: Timestamp) {
+        self.shared.concurrency.future_ts().raise_newest(ts, self.clock().now());
+    }
+
+    /// Returns the newest timestamp known to be handed out by the scheduler.
+    pub fn newest_timestamp(&self) -> Timestamp {
+        self.shared.concurrency.future_ts().newest()
+    }
+
     pub(crate) fn range_journal(&self) -> &dyn RangeJournalPort {
         &*self.shared.range_journal
     }

@@ -75,8 +75,13 @@ impl FutureTsCheck {
 
     /// Records a timestamp that the scheduler has handed out after `requested_at`.
     pub(crate) fn observe(&self, ts: Timestamp, requested_at: Moment) {
+        self.contact().is_silent = false;
+        self.raise_newest(ts, requested_at);
+    }
+
+    /// Does the same for a timestamp that proves no contact with the scheduler.
+    pub(crate) fn raise_newest(&self, ts: Timestamp, requested_at: Moment) {
         let mut contact = self.contact();
-        contact.is_silent = false;
         if self.newest.fetch_max(ts.0, Ordering::Relaxed) < ts.0 {
             contact.requested_at = Some(requested_at);
         }

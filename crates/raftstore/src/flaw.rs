@@ -109,6 +109,8 @@ kiva_base::seeded_flaws! {
         /// A peer without a leader is removed for having missed a change, although it is still
         /// listed.
         LaggingPeerRemoved,
+        /// A store that has lost the scheduler keeps its leaders.
+        NoHandover,
     }
 }
 

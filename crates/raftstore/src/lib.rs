@@ -83,6 +83,7 @@ pub mod digest;
 pub mod flashback;
 pub mod flaw;
 pub mod gc_watermark;
+pub mod handover;
 mod ingest;
 pub mod limits;
 pub mod load;

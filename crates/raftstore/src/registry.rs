@@ -10,6 +10,7 @@ use kiva_raftlog::slow_store::SlowStoreDetector;
 
 use crate::consistency_check::ConsistencyStats;
 use crate::gc_watermark::GcWatermark;
+use crate::handover::HandoverOffers;
 use crate::limits::REGION_HINTS_MAX;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
@@ -34,6 +35,8 @@ pub struct RegionRegistry {
     pub(crate) timings: Arc<ReplicaTimings>,
     /// Hibernating peers.
     pub(crate) roll_calls: Arc<RollCalls>,
+    /// Offers to take over leaders.
+    pub(crate) handover: Arc<HandoverOffers>,
 }
 
 impl RegionRegistry {

@@ -20,6 +20,7 @@ use kiva_raftlog::slow_store::SlowStoreDetector;
 
 use crate::consistency_check::ConsistencyStats;
 use crate::gc_watermark::GcWatermark;
+use crate::handover::{HandoverMsg, HandoverOffers};
 use crate::load::Access;
 use crate::mailbox::{Mailbox, loop_of};
 use crate::message::{
@@ -32,6 +33,7 @@ use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::recovery::{Rebuild, ReplicaState, last_entry};
 use crate::registry::RegionRegistry;
 use crate::timings::ReplicaTimings;
+use crate::transport::Content;
 pub use idle::LeadersView;
 
 /// Routing information of a client request, unchecked. Zero means absent.
@@ -332,6 +334,16 @@ impl Router {
         for mailbox in loops {
             mailbox.send(StoreMsg::Timestamp(requested_at, ts));
         }
+    }
+
+    /// Returns the offers to take over leaders.
+    pub fn handover(&self) -> &HandoverOffers {
+        &self.shared.regions.handover
+    }
+
+    /// Asks these stores for such offers.
+    pub fn request_handover(&self, stores: impl Iterator<Item = StoreId>) {
+        self.shared.send_to_stores(stores.map(|to| (to, Content::Handover(HandoverMsg::Request))));
     }
 
     /// Raises the shortest election timeout of all peers above that of the options; zero undoes it.

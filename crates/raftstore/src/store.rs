@@ -466,6 +466,10 @@ impl StoreLoop {
         self.regions.timings.dropped_appends.fetch_add(1, Ordering::Relaxed);
     }
 
+    fn reply_to_store(&mut self, to: StoreId, content: Content) {
+        self.out.envelopes.push((to, Envelope::between_stores(self.id, to, content)));
+    }
+
     /// Returns the peer and the Raft message of an envelope, if the message is to be stepped.
     fn recipient<'a, 'b>(
         &'a mut self,
@@ -500,6 +504,12 @@ impl StoreLoop {
             }
             Content::StoreAlive => {
                 self.on_alive(from.store);
+                return None;
+            }
+            Content::Handover(message) => {
+                if let Some(reply) = self.regions.handover.on_message(from.store, *message) {
+                    self.reply_to_store(from.store, Content::Handover(reply));
+                }
                 return None;
             }
             Content::RollCall(message) => {

@@ -14,6 +14,7 @@ use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, Store
 use kiva_raft::{Body, EntryId, Index, Message, Term};
 
 use crate::consistency_check::ConsistencyMsg;
+use crate::handover::HandoverMsg;
 use crate::meta::{decode_region, load_gc_watermark};
 use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
@@ -43,12 +44,12 @@ impl Envelope {
         Self { region, from, to, epoch, range: None, content }
     }
 
-    /// Creates the envelope of a roll call, with placeholders for region and peers.
-    pub(crate) fn of_roll_call(from: StoreId, to: StoreId, message: RollCallMsg) -> Self {
+    /// Creates the envelope of a message between stores, with placeholders for region and peers.
+    pub(crate) fn between_stores(from: StoreId, to: StoreId, content: Content) -> Self {
         let id = PeerId::new(1).expect("not zero");
         let [from, to] = [from, to].map(|store| Peer { id, store, role: PeerRole::Voter });
         let region = RegionId::new(1).expect("not zero");
-        Self::new(region, from, to, Epoch::FIRST, Content::RollCall(Box::new(message)))
+        Self::new(region, from, to, Epoch::FIRST, content)
     }
 }
 
@@ -80,6 +81,8 @@ pub enum Content {
     StoreAlive,
     /// Part of a [roll call](crate::roll_call). Of the envelope only the stores count.
     RollCall(Box<RollCallMsg>),
+    /// Part of a [handover](crate::handover), likewise.
+    Handover(HandoverMsg),
 }
 
 /// Class of messages between two stores. Each has its own queue and connection, and keeps its
@@ -110,7 +113,11 @@ impl Content {
             Self::SafeTs(_) => Lane::Bulk,
             // These two take the place of heartbeats.
             Self::Hibernate { .. } | Self::StoreAlive => Lane::Control,
-            Self::Removed | Self::Compare(_) | Self::Merge(_) | Self::RollCall(_) => Lane::Control,
+            Self::Removed
+            | Self::Compare(_)
+            | Self::Merge(_)
+            | Self::RollCall(_)
+            | Self::Handover(_) => Lane::Control,
         }
     }
 
@@ -128,6 +135,7 @@ impl Content {
             Self::Hibernate { .. } => "Hibernate",
             Self::StoreAlive => "StoreAlive",
             Self::RollCall(_) => "RollCall",
+            Self::Handover(_) => "Handover",
         }
     }
 }

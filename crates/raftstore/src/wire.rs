@@ -19,6 +19,7 @@ use kiva_raft::{Body, Index, Message, NodeId, Payload, Round, Term, VoteReason};
 use kiva_raftlog::codec::{self, Input, PayloadKind};
 
 use crate::consistency_check::ConsistencyMsg;
+use crate::handover::HandoverMsg;
 use crate::meta::{FieldReader, decode_named, encode_named};
 use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
@@ -108,7 +109,7 @@ pub fn size_estimate(envelope: &Envelope) -> usize {
         Content::Merge(MergeMsg::Request { source, .. }) => {
             return ENVELOPE_SIZE * (1 + source.peers.len()) + range + bounds(&source.range);
         }
-        Content::Merge(_) | Content::Compare(_) => return ENVELOPE_SIZE,
+        Content::Merge(_) | Content::Compare(_) | Content::Handover(_) => return ENVELOPE_SIZE,
     };
     let payload = match &message.body {
         // Each entry begins with term, kind and length.
@@ -169,6 +170,11 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
     match content {
         Content::Removed => out.push(REMOVED),
         Content::StoreAlive => out.push(ALIVE),
+        Content::Handover(HandoverMsg::Request) => out.push(HANDOVER_REQUEST),
+        Content::Handover(HandoverMsg::Offer(newest)) => {
+            out.push(HANDOVER_OFFER);
+            encode_varint(newest.0, out);
+        }
         Content::RollCall(message) => {
             out.push(ROLL_CALL);
             message.encode(out);
@@ -291,6 +297,8 @@ const ALIVE: u8 = 22;
 const DIGEST: u8 = 23;
 const DIVERGENT: u8 = 24;
 const ROLL_CALL: u8 = 25;
+const HANDOVER_REQUEST: u8 = 26;
+const HANDOVER_OFFER: u8 = 27;
 
 /// Size of one region in a safe-timestamp message, in bytes: current timestamps take nine.
 const SAFE_TS_SIZE: usize = 16;
@@ -395,6 +403,10 @@ fn decode_content(input: &mut Input, (from, to): (u64, u64)) -> Result<Content, 
             return Ok(Content::Hibernate { term, last: codec::decode_entry_id(input)? });
         }
         ROLL_CALL => return Ok(Content::RollCall(Box::new(RollCallMsg::decode(input)?))),
+        HANDOVER_REQUEST => return Ok(Content::Handover(HandoverMsg::Request)),
+        HANDOVER_OFFER => {
+            return Ok(Content::Handover(HandoverMsg::Offer(Timestamp(input.varint()?))));
+        }
         SAFE_TS => return decode_safe_ts(input),
         MERGE => return decode_merge(input).map(Content::Merge),
         _ => {}

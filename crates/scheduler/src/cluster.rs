@@ -60,6 +60,8 @@ pub struct StoreCondition {
     pub state: StoreState,
     /// Health by heartbeats.
     pub health: StoreHealth,
+    /// True if its reports have stopped, long before its heartbeats are missed.
+    pub is_silent: bool,
     /// Peers that lost log entries.
     pub lost_peers: LostPeers,
     /// Number of peers, including arriving ones.
@@ -99,7 +101,7 @@ impl StoreCondition {
 
     /// Returns true if the store can become the leader of more regions.
     pub fn can_lead(&self) -> bool {
-        self.is_healthy() && !self.is_overloaded() && self.leader_weight > 0
+        self.is_healthy() && !self.is_silent && !self.is_overloaded() && self.leader_weight > 0
     }
 
     /// Returns true if the store should lead all regions that it can.
@@ -412,6 +414,7 @@ impl ClusterView {
         let healthy = StoreCondition {
             state: StoreState::Up,
             health: StoreHealth::Up,
+            is_silent: false,
             lost_peers: LostPeers::NONE,
             peers: 4,
             leaders: 0,

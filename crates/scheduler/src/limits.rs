@@ -322,6 +322,9 @@ pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between the version reports of a node: the delay of a new cluster version or a drain.
 pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time without such a report after which a store hands over its leaders, and gets no new ones.
+pub const STORE_SILENT: Duration = Duration::from_secs(3);
+
 /// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
 /// not ready. Longer than a leader waits: that has a better disk to compare with.
 pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);

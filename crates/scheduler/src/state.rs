@@ -25,7 +25,7 @@ use crate::error::SchedulerOpenError;
 use crate::flaw::SchedulerFlaws;
 use crate::gc::{GcBarrier, SafePoints};
 use crate::keyspace::Keyspaces;
-use crate::limits::{HOT_PERCENT, OPERATOR_HISTORY_MAX};
+use crate::limits::{HOT_PERCENT, OPERATOR_HISTORY_MAX, STORE_SILENT};
 use crate::log_loss::StoreLog;
 use crate::members::{MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
@@ -344,9 +344,11 @@ impl State {
         let largest = self.stores.values().map(|view| view.stats.capacity).max().unwrap_or(0);
         let condition = |view: &StoreView| {
             let tally = regions.store_regions(view.store.id);
+            let report_age = self.upgrade.report_age(view.store.id, now).unwrap_or_default();
             StoreCondition {
                 state: view.store.state,
                 health: view.health(started, now, &config),
+                is_silent: report_age.min(view.silence(started, now)) >= STORE_SILENT,
                 lost_peers: self.store_log(view.store.id).lost_peers,
                 peers: tally.peers,
                 leaders: tally.leaders,

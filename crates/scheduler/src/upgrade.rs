@@ -77,6 +77,11 @@ impl Upgrade {
         (now.since(*at) < VERSION_REPORT_TTL).then_some(*report)
     }
 
+    /// Returns the time since the last report of a store. The oldest binaries send none.
+    pub fn report_age(&self, store: StoreId, now: Moment) -> Option<Duration> {
+        self.reports.get(&ClusterNode::Store(store)).map(|(_, at)| now.since(*at))
+    }
+
     /// Plans the automatic finish, unless it is planned or held; all nodes must run the new binary.
     /// Returns true if it is due.
     pub fn plan_finish(&mut self, delay: Duration, now: Moment) -> bool {

@@ -2,21 +2,23 @@
 //! have the cluster version, the cluster time, the state of a drain, and some settings.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use futures_channel::oneshot;
 use kiva_api::placement::VersionReport;
-use kiva_base::{ClusterVersion, RegionId, Timestamp};
+use kiva_base::{ClusterVersion, IgnorePoison, RegionId, Timestamp};
 use kiva_scheduler::limits::VERSION_REPORT_INTERVAL;
 use kiva_scheduler::node_report::NodeReport;
 
 use super::StoreAgent;
+use super::handover::Contact;
 use crate::cluster_version;
 use crate::error::SchedulerCallResult;
 use crate::port::NodeVerdict;
 
 impl StoreAgent {
-    pub(super) async fn report_node(&self) {
+    pub(super) async fn report_node(&self, contact: &Mutex<Contact>) {
         let mut were_leaderless = BTreeSet::new();
         loop {
             let in_use = self.executor.cluster_version();
@@ -28,6 +30,7 @@ impl StoreAgent {
             let sent = self.clock().now();
             let answer = self.send_node_report(versions, leaderless).await;
             if let Ok(verdict) = &answer {
+                contact.lock().ignore_poison().on_answer(self.clock().now());
                 self.executor.router().set_election_timeout(verdict.election_timeout);
                 self.snapshot_rate.set(verdict.snapshot_rate);
             }

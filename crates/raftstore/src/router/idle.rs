@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_channel::oneshot;
 use kiva_base::clock::with_timeout;
-use kiva_base::{KeyRange, RegionId, Timestamp};
+use kiva_base::{KeyRange, RegionId, StoreId, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use super::{Router, Shared};
@@ -12,7 +12,7 @@ use crate::limits::ROLL_CALL_TIMEOUT;
 use crate::message::StoreMsg;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::roll_call::RollCallMessages;
-use crate::transport::Envelope;
+use crate::transport::{Content, Envelope};
 
 /// Snapshot of a store, with the regions for which it is linearizable.
 pub struct LeadersView {
@@ -95,9 +95,16 @@ impl Shared {
     }
 
     fn send(&self, messages: RollCallMessages) {
-        if let Some(mailbox) = self.loops.first().filter(|_| !messages.is_empty()) {
-            let envelope = |(to, message)| Envelope::of_roll_call(self.store, to, message);
-            mailbox.send(StoreMsg::Send(messages.into_iter().map(envelope).collect()));
+        let content = |(to, message)| (to, Content::RollCall(Box::new(message)));
+        self.send_to_stores(messages.into_iter().map(content));
+    }
+
+    /// Sends messages that belong to no peer.
+    pub(super) fn send_to_stores(&self, messages: impl Iterator<Item = (StoreId, Content)>) {
+        let envelope = |(to, content)| Envelope::between_stores(self.store, to, content);
+        let envelopes = Vec::from_iter(messages.map(envelope));
+        if let Some(mailbox) = self.loops.first().filter(|_| !envelopes.is_empty()) {
+            mailbox.send(StoreMsg::Send(envelopes));
         }
     }
 }

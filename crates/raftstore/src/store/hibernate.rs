@@ -295,7 +295,7 @@ impl StoreLoop {
     /// Handles a message of a roll call, which concerns the peers of all loops.
     pub(super) fn on_roll_call(&mut self, from: StoreId, message: &RollCallMsg) {
         if let Some(reply) = self.regions.roll_calls.on_message(from, message) {
-            self.out.envelopes.push((from, Envelope::of_roll_call(self.id, from, reply)));
+            self.reply_to_store(from, Content::RollCall(Box::new(reply)));
         }
     }
 

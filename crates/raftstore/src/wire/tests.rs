@@ -342,7 +342,9 @@ fn hibernation_messages_survive_encoding() {
         RollCallMsg::SafeTs { ts: Timestamp(77), known, except: vec![region] },
     ];
     let roll_call = roll_call.map(|message| Content::RollCall(Box::new(message)));
-    let contents = contents.into_iter().chain([Content::StoreAlive]).chain(roll_call);
+    let handover = [HandoverMsg::Request, HandoverMsg::Offer(Timestamp(77))].map(Content::Handover);
+    let contents =
+        contents.into_iter().chain([Content::StoreAlive]).chain(roll_call).chain(handover);
     let envelopes: Vec<_> =
         contents.map(|content| Envelope { content, ..envelope(3, Body::NewerTerm) }).collect();
     let frame = encode_frames(&envelopes, NO_LIMIT).remove(0);
@@ -389,7 +391,7 @@ fn malformed_frames_are_rejected() {
     assert_eq!(nowhere, DecodeError::Malformed("the id of a store"));
     let nobody = refused(&[0, 1, 2, 3, 0, 32, 5, 1, 12, 7]);
     assert_eq!(nobody, DecodeError::Malformed("the id of a peer"));
-    let kind = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 26, 7]);
+    let kind = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 99, 7]);
     assert_eq!(kind, DecodeError::Malformed("the kind of a message"));
     // A huge count of regions, and bytes for one.
     let many = refused(&[0, 1, 2, 3, 31, 32, 5, 1, 19, 0xFF, 0xFF, 0x7F, 3, 9, 1]);

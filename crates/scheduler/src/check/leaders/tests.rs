@@ -62,6 +62,9 @@ fn only_a_healthy_voter_can_lead() {
     let mut leaving = cluster.clone();
     leaving.stores.get_mut(&StoreId::new(2).unwrap()).unwrap().state = StoreState::Offline;
     assert_eq!(to(&region(), &leaving), Some(3));
+    let mut silent = cluster.clone();
+    silent.stores.get_mut(&StoreId::new(2).unwrap()).unwrap().is_silent = true;
+    assert_eq!(to(&region(), &silent), Some(3));
     let behind = RegionHeartbeat { pending: vec![region().region.peers[1]], ..region() };
     assert_eq!(to(&behind, &cluster), Some(3));
     let mut learner = region();
