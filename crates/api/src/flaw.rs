@@ -93,6 +93,8 @@ kiva_base::seeded_flaws! {
         CommitWaitGivesUp,
         /// A reservation fails the write of a client that does not retry.
         ReservationRefusesAll,
+        /// After a fallback a client commits below the timestamps that stores have calculated.
+        FallbackIgnoresAsyncLocks,
     }
 }
 

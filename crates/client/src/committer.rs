@@ -82,6 +82,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, select_biased};
+use kiva_api::flaw::{self, TxnFlaw};
 use kiva_api::store::{Commit, CommitMode, KvReply, KvRequest, MutationOp};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::ConflictReason;
@@ -145,6 +146,9 @@ struct CommitPlan {
     primary_batch: Vec<Bytes>,
     /// Keys of all other batches.
     secondaries: Vec<Bytes>,
+    /// Largest timestamp that a store has calculated for a lock before a fallback, or zero. The
+    /// primary would accept a commit below it, and that lock never.
+    calculated_ts: Timestamp,
 }
 
 /// Failed commit, with a flag for locks that it may have left.
@@ -242,7 +246,12 @@ impl Committer<'_> {
     /// Commits the primary of a transaction whose keys are all locked. The caller commits the
     /// secondaries.
     pub(crate) async fn commit_locked(&self, primary: Bytes) -> Result<Timestamp, CommitError> {
-        let plan = CommitPlan { primary, primary_batch: Vec::new(), secondaries: Vec::new() };
+        let plan = CommitPlan {
+            primary,
+            primary_batch: Vec::new(),
+            secondaries: Vec::new(),
+            calculated_ts: Timestamp::ZERO,
+        };
         let mut retry = self.core.retry_state(self.timeout);
         Ok(self.commit_phase(plan, &mut retry).await?.commit_ts)
     }
@@ -325,6 +334,7 @@ impl Committer<'_> {
             primary: primary.clone(),
             primary_batch: keys(first),
             secondaries: keys(rest),
+            calculated_ts: Timestamp::ZERO,
         };
         let finish = async {
             self.prewrite(&prewriter, batches).await?;
@@ -364,6 +374,7 @@ impl Committer<'_> {
                 primary: prewriter.primary.clone(),
                 primary_batch,
                 secondaries: Vec::new(),
+                calculated_ts: commit_ts,
             };
             // The region has split since: the original request, with all keys, may have committed
             // the transaction.
@@ -442,7 +453,7 @@ impl Committer<'_> {
             let last = retry_cause(&failure);
             undetermined(retry, failure.into(), last)
         };
-        let mut commit_ts = match core.timestamp(retry).await {
+        let mut commit_ts = match self.fetch_commit_ts(&plan, retry).await {
             Ok(commit_ts) => commit_ts,
             Err(failure) => return Err(stopped(retry, failure)),
         };
@@ -515,6 +526,22 @@ impl Committer<'_> {
                     return Err(undetermined(retry, CommitError::Refused(refused), last));
                 }
             }
+        }
+    }
+
+    /// Returns a new timestamp at which all locks can commit, unless a reader has pushed them.
+    async fn fetch_commit_ts(
+        &self,
+        plan: &CommitPlan,
+        retry: &mut RetryState,
+    ) -> Result<Timestamp, ClientRequestError> {
+        let least = plan.calculated_ts.max(self.for_update_ts.next());
+        loop {
+            let commit_ts = self.core.timestamp(retry).await?;
+            if commit_ts >= least || flaw::has(TxnFlaw::FallbackIgnoresAsyncLocks) {
+                return Ok(commit_ts);
+            }
+            self.core.back_off(BackoffKind::Soon, RetryCause::CommitTsPushed, retry).await?;
         }
     }
 

@@ -266,3 +266,24 @@ fn read_ahead(world: &World, client: &Client) -> kiva_base::Timestamp {
     assert_eq!(world.run(client.snapshot(ahead).get("b")), Ok(None));
     ahead
 }
+
+#[test]
+fn after_a_fallback_the_commit_is_not_below_the_async_locks_of_other_stores() {
+    let world = World::txn(&["m"]);
+    let client = world.fast_client();
+    let mut txn = world.run(client.begin()).unwrap();
+    world.run(txn.get_for_update("z")).unwrap();
+    txn.put("a", "new");
+    let ahead = read_ahead(&world, &client);
+    // The store of the primary falls back.
+    world.fault("KvPrewrite", CallFault::Answer(KvReply::Prewrite(Ok(Default::default()))));
+    assert!(world.run(txn.commit()).unwrap() > Some(ahead));
+    world.run(client.close());
+    assert_eq!(world.locks(), [""; 0]);
+    assert_eq!(count_pairs(&world), 1);
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::FallbackIgnoresAsyncLocks =>
+        after_a_fallback_the_commit_is_not_below_the_async_locks_of_other_stores,
+}
