@@ -95,6 +95,10 @@ kiva_base::seeded_flaws! {
         ReservationRefusesAll,
         /// After a fallback a client commits below the timestamps that stores have calculated.
         FallbackIgnoresAsyncLocks,
+        /// An atomic commit misses its first execution if that had a lower `min_commit_ts`.
+        RepetitionSoughtTooLate,
+        /// A resumed transaction fails, and is rolled back, whatever other processes do with it.
+        ResumedCommitFailsAlone,
     }
 }
 

@@ -137,6 +137,8 @@ pub(crate) struct Committer<'r> {
     pub(crate) stamped: Vec<Bytes>,
     /// Timestamp that was fetched after the commit was requested, which saves fetching another.
     pub(crate) fresh_ts: Option<Timestamp>,
+    /// True if another process may be committing the same transaction.
+    pub(crate) is_resumed: bool,
 }
 
 /// Keys to commit after the prewrite.
@@ -183,6 +185,7 @@ impl Committer<'_> {
             reads: None,
             stamped: Vec::new(),
             fresh_ts: None,
+            is_resumed: false,
         }
     }
 
@@ -217,7 +220,9 @@ impl Committer<'_> {
             Err(failed) => (failed.error, failed.has_locks),
         };
         // The locks stay if the transaction may be committed: the primary decides about them.
-        if has_locks && !error.is_unknown() {
+        let is_final =
+            if self.is_resumed { is_write_conflict(&error, &keys) } else { !error.is_unknown() };
+        if has_locks && is_final {
             self.core.spawn_cleanup(self.roll_back(keys));
         }
         Err(match error {
@@ -607,6 +612,13 @@ fn proves_not_committed(error: &CommitError) -> bool {
     }
 }
 
+/// True if one of the written keys has a newer record, and none of the transaction. That stops
+/// every process that tries to commit it.
+pub(crate) fn is_write_conflict(error: &CommitError, written: &[Bytes]) -> bool {
+    let CommitError::Conflict(KeyError::Conflict { key, reason, .. }) = error else { return false };
+    proves_not_committed(error) && *reason != ConflictReason::RcCheckTs && written.contains(&key.0)
+}
+
 /// Converts a failed request to the cause reported with an undetermined commit.
 fn retry_cause(failure: &ClientRequestError) -> RetryCause {
     match failure {
@@ -623,7 +635,7 @@ fn retry_cause(failure: &ClientRequestError) -> RetryCause {
 }
 
 /// Converts a commit error to the cause reported with an undetermined commit.
-fn into_retry_cause(error: CommitError) -> RetryCause {
+pub(crate) fn into_retry_cause(error: CommitError) -> RetryCause {
     match error {
         CommitError::GaveUp(gave_up) => gave_up.last,
         CommitError::Undetermined { last, .. } => last,

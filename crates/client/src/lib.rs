@@ -323,7 +323,10 @@ impl Client {
 
     /// Takes over a transaction that has read elsewhere at `start_ts`, to add its writes and its
     /// [reads](Transaction::add_read_range) and to commit it. The commit counts as requested now.
-    /// Only one process may commit a transaction, and only once.
+    ///
+    /// Several processes may commit it, with the same reads, writes and commit modes. It is applied
+    /// at most once, and all get the same outcome. Only an error of the cluster, or `TooOld`, says
+    /// nothing about the commits of the others. Processes and stores must be newer than 0.4.
     pub async fn resume(
         &self,
         start_ts: Timestamp,
@@ -334,7 +337,7 @@ impl Client {
             let reason = format!("no transaction has begun at timestamp {start_ts}");
             return Err(SchedulerError::Refused(reason));
         }
-        let mut txn = Transaction::new(self.snapshot(start_ts), isolation);
+        let mut txn = Transaction::resumed(self.snapshot(start_ts), isolation);
         txn.commit_after(now);
         Ok(txn)
     }

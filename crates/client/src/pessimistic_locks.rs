@@ -303,6 +303,9 @@ impl PessimisticLocks {
             KeyError::Deadlock(deadlock) => {
                 return Err(self.deadlock.insert(CommitError::Deadlock(deadlock)).clone());
             }
+            KeyError::Abort(ref reason) if reason.ends_with(PessimisticLock::TXN_ENDED) => {
+                return Err(CommitError::RolledBack(error));
+            }
             error => return Err(CommitError::Refused(error)),
         }
         Ok(AfterRefusal::Retry)

@@ -398,8 +398,8 @@ async fn resolve_txn(
     done.map(|_| ()).map_err(|failure| failure.error)
 }
 
-/// Commits or rolls back these keys of a finished transaction. Failures are only logged: whoever
-/// meets a lock resolves it.
+/// Commits or rolls back the locks of a finished transaction on these keys. Failures are only
+/// logged: whoever meets a lock resolves it.
 pub(crate) fn resolve_keys(
     core: Arc<ClientCore>,
     start_ts: Timestamp,
@@ -407,7 +407,8 @@ pub(crate) fn resolve_keys(
     keys: Vec<Bytes>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let command = ResolveKeys { start_ts, commit_ts: outcome, is_lite: true };
+        // Named keys would get rollback records even without a lock, at which older rivals fail.
+        let command = ResolveKeys { start_ts, commit_ts: outcome, is_lite: outcome.is_some() };
         let retry = core.retry_state(core.timeout);
         if let Err(failure) = send_to_regions(&core, &command, keys, retry).await {
             let error = failure.error;

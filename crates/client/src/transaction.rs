@@ -15,6 +15,7 @@
 
 mod commit;
 mod locking;
+mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -59,6 +60,8 @@ pub struct Transaction {
     requested: Mutex<Vec<KeyRange>>,
     /// Timestamp that was fetched after the commit was requested, if the caller has one.
     fresh_ts: Option<Timestamp>,
+    /// True if it has begun elsewhere, so that another process may commit it too.
+    is_resumed: bool,
 }
 
 impl Transaction {
@@ -74,8 +77,15 @@ impl Transaction {
             reads: SharedReads::new(isolation),
             requested: Mutex::default(),
             fresh_ts: None,
+            is_resumed: false,
             snapshot,
         }
+    }
+
+    /// Returns a transaction that has begun in another process.
+    pub(crate) fn resumed(snapshot: Snapshot, isolation: IsolationLevel) -> Self {
+        let is_resumed = !flaw::has(TxnFlaw::ResumedCommitFailsAlone);
+        Self { is_resumed, ..Self::new(snapshot, isolation) }
     }
 
     /// Notes that `now` was fetched when the caller had already decided to commit. It serves as the

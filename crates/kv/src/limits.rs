@@ -67,6 +67,10 @@ pub(crate) const ATOMIC_BATCH_KEYS_MAX: usize = 2_048;
 /// Most bytes of their keys and values, far below the size of a log entry.
 pub(crate) const ATOMIC_BATCH_SIZE_MAX: usize = 1024 * 1024;
 
+/// Age of a transaction in milliseconds above which its atomic commit is decided on the pool. That
+/// reads all versions since its start, of which a hot counter then has thousands.
+pub(crate) const ATOMIC_SHORT_AGE_MS: u64 = 100;
+
 /// Longest wait of a read for an in-flight write below its timestamp, and of a calculated commit
 /// after an election. Both take milliseconds unless the region has lost its quorum or the scheduler
 /// is unavailable.

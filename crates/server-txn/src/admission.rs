@@ -71,7 +71,7 @@ impl ServerLimits {
     }
 
     /// Refuses the second commit of a transaction. Stores tell transactions apart by their start
-    /// timestamps, so one coordinator could roll back what the other one commits.
+    /// timestamps, so they would acknowledge other writes as a repetition.
     pub(crate) fn admit_once(&self, start_ts: Timestamp) -> Result<(), TxnError> {
         let mut recent = self.recent.lock().ignore_poison();
         if !recent.all.insert(start_ts) {

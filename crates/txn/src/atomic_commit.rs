@@ -11,8 +11,8 @@
 //! So a batch is one log entry, and yet every transaction has a record of its own. The change feed
 //! delivers it, and a repeated request or a status check finds it.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_api::store::{AtomicCommit, MutationOp};
@@ -46,12 +46,16 @@ pub fn atomic_commit(
     requests: &[AtomicCommit],
     bounds: CommitBounds,
 ) -> Result<Outcome<Vec<KeyResult<Timestamp>>>, TxnError> {
-    let least_commit_ts = |request: &AtomicCommit| request.min_commit_ts.max(request.start_ts);
+    // Another process may have sent the transaction before, with a lower `min_commit_ts`.
+    let is_flawed = flaw::has(TxnFlaw::RepetitionSoughtTooLate);
+    let least_commit_ts =
+        |it: &AtomicCommit| if is_flawed { it.min_commit_ts } else { it.start_ts };
     let mut batch = CommitBatch {
         reader: MvccReader::new(view),
         writer: MvccWriter::new(),
         bounds,
         repetitions_from: requests.iter().map(least_commit_ts).min().unwrap_or_default(),
+        txns: requests.iter().map(|request| request.start_ts).collect(),
         keys: BTreeMap::new(),
     };
     let reply = requests.iter().map(|request| batch.commit(request)).collect::<Result<_, _>>()?;
@@ -64,6 +68,8 @@ struct CommitBatch<'a> {
     bounds: CommitBounds,
     /// Least timestamp at which an earlier attempt of a request can have committed.
     repetitions_from: Timestamp,
+    /// Start timestamps of the requests.
+    txns: BTreeSet<Timestamp>,
     keys: BTreeMap<&'a Key, KeyState>,
 }
 
@@ -73,7 +79,7 @@ struct KeyState {
     lock: Option<Lock>,
     /// Timestamp of the newest record of any kind, and the start timestamp in it.
     newest: (Timestamp, Timestamp),
-    /// Commit timestamps of recent transactions, by their start timestamps.
+    /// Commit timestamps of the batch's transactions, by their start timestamps.
     commits: BTreeMap<Timestamp, Timestamp>,
     /// Latest value; `None` until it is needed.
     value: Option<Option<Bytes>>,
@@ -95,7 +101,12 @@ impl<'a> CommitBatch<'a> {
                     Ok(encoded) => encoded,
                     Err(refusal) => return Ok(Err(refusal)),
                 };
-                entry.insert(KeyState::load(&self.reader, encoded, self.repetitions_from)?);
+                entry.insert(KeyState::load(
+                    &self.reader,
+                    encoded,
+                    self.repetitions_from,
+                    &self.txns,
+                )?);
             }
         }
         let repeated = request.keys().find_map(|key| self.keys[key].commits.get(&start_ts));
@@ -145,9 +156,10 @@ impl<'a> CommitBatch<'a> {
             }
         }
         for mutation in &request.mutations {
-            let newest = self.keys[&mutation.key].newest;
-            if newest.0 > start_ts {
-                return conflict(&mutation.key, newest, ConflictReason::Optimistic);
+            let KeyState { newest, lock, .. } = &self.keys[&mutation.key];
+            // Under its own lock the transaction can still commit, by another process.
+            if newest.0 > start_ts && lock.as_ref().is_none_or(|lock| lock.start_ts != start_ts) {
+                return conflict(&mutation.key, *newest, ConflictReason::Optimistic);
             }
         }
         let lock = request.keys().find_map(|key| Some(self.keys[key].lock.as_ref()?.info(key)));
@@ -241,6 +253,7 @@ impl KeyState {
         reader: &MvccReader<'_>,
         encoded: EncodedKey,
         from: Timestamp,
+        txns: &BTreeSet<Timestamp>,
     ) -> Result<Self, TxnError> {
         let mut newest = (Timestamp::ZERO, Timestamp::ZERO);
         let mut commits = BTreeMap::new();
@@ -254,7 +267,7 @@ impl KeyState {
             if commit_ts < from {
                 break;
             }
-            if !is_rollback {
+            if !is_rollback && txns.contains(&write.start_ts) {
                 commits.insert(write.start_ts, commit_ts);
             }
         }

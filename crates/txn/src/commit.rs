@@ -48,13 +48,29 @@ pub fn commit_for_version(
     version: ClusterVersion,
 ) -> Result<Outcome<KeyResult<Timestamp>>, TxnError> {
     let reader = MvccReader::new(view);
+    let outcome = commit_all(&reader, request, request.commit_ts, version)?;
+    match outcome.reply {
+        // Another process has committed some of the keys, and the others must follow them.
+        Ok(earlier) if earlier != request.commit_ts && !outcome.batch.is_empty() => {
+            commit_all(&reader, request, earlier, version)
+        }
+        _ => Ok(outcome),
+    }
+}
+
+/// Commits the locked keys at `commit_ts`. Returns another timestamp if some key has one.
+fn commit_all(
+    reader: &MvccReader<'_>,
+    request: &Commit,
+    commit_ts: Timestamp,
+    version: ClusterVersion,
+) -> Result<Outcome<KeyResult<Timestamp>>, TxnError> {
     let mut writer = MvccWriter::for_version(version);
-    let mut actual_commit_ts = request.commit_ts;
+    let mut actual_commit_ts = commit_ts;
     for key in request.keys.iter().collect::<BTreeSet<_>>() {
-        let committed = commit_key(&reader, &mut writer, key, request.start_ts, request.commit_ts)?;
-        match committed {
-            Ok(_) if flaw::has(TxnFlaw::RepeatedCommitReturnsNewTs) => {}
-            Ok(commit_ts) => actual_commit_ts = commit_ts,
+        match commit_key(reader, &mut writer, key, request.start_ts, commit_ts)? {
+            Ok(found) if found == commit_ts || flaw::has(TxnFlaw::RepeatedCommitReturnsNewTs) => {}
+            Ok(earlier) => actual_commit_ts = earlier,
             Err(refusal) => return Ok(Outcome::refused(refusal)),
         }
     }

@@ -228,7 +228,7 @@ fn put_pessimistic_lock(
 }
 
 fn txn_ended(start_ts: Timestamp, why: &str) -> KeyError {
-    KeyError::Abort(format!("transaction {start_ts} {why}: it cannot lock more keys"))
+    KeyError::Abort(format!("transaction {start_ts} {why}: {}", PessimisticLock::TXN_ENDED))
 }
 
 fn write_conflict(

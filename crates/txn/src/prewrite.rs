@@ -124,8 +124,11 @@ pub fn prewrite_for_version(
             KeyCheck::AlreadyCommitted { commit_ts } => {
                 let mut reply = PrewriteReply::default();
                 match request.mode {
-                    CommitMode::TwoPhases | CommitMode::Large { .. } => {}
-                    CommitMode::Async { .. } => reply.min_commit_ts = commit_ts,
+                    CommitMode::Large { .. } => {}
+                    // Its primary may still have the lock of another process's async commit.
+                    CommitMode::TwoPhases | CommitMode::Async { .. } => {
+                        reply.min_commit_ts = commit_ts
+                    }
                     CommitMode::OnePhase => reply.one_pc_commit_ts = commit_ts,
                 }
                 return Ok(Outcome::unchanged(Ok(reply)));

@@ -1,9 +1,9 @@
 //! Stamp locks: sets the values of prewritten keys to the commit timestamp of their transaction.
 //!
 //! In two-phase commit that timestamp is fetched after the prewrite. The client stamps the locks
-//! before it commits the primary, so whoever resolves them later finds the final value. If a reader
-//! pushes the timestamp, the client stamps again. A value only rises, so a late request is
-//! harmless.
+//! before it commits the primary, so whoever resolves them later finds the final value. A lock
+//! takes one stamp only: of two processes that commit the transaction, one must not change the
+//! values that the other is about to commit.
 
 use kiva_api::store::StampLocks;
 use kiva_base::error::KeyError;
@@ -53,9 +53,11 @@ pub fn stamp_locks(
             let reason = "only the two-phase put of a number can take the commit timestamp";
             return Ok(Outcome::refused(KeyError::Abort(reason.into())));
         };
-        if stamped < request.commit_ts.0 {
+        if stamped == 0 {
             lock.short_value = Some(request.commit_ts.0.to_string().into());
             writer.put_lock(&encoded, &lock);
+        } else if stamped != request.commit_ts.0 {
+            return Ok(Outcome::refused(KeyError::TxnLockNotFound { key: key.clone() }));
         }
     }
     Ok(Outcome { batch: writer.into_batch(), reply: Ok(()) })

@@ -115,7 +115,7 @@ fn parse_number(value: &[u8]) -> KeyResult<i64> {
 pub struct AtomicCommit {
     /// Start timestamp of the transaction.
     pub start_ts: Timestamp,
-    /// Least commit timestamp. A repetition must have the same, or it would be applied again.
+    /// Least commit timestamp. Stores of 0.4 apply a repetition again if it has a later one.
     pub min_commit_ts: Timestamp,
     /// Writes that conflict with newer ones, as in a prewrite.
     pub mutations: Vec<Mutation>,
@@ -132,7 +132,7 @@ impl AtomicCommit {
 }
 
 /// Request to set the values of prewritten keys to the commit timestamp, before the primary is
-/// committed. Their locks have a smaller number as the value.
+/// committed. Their locks have the value zero, and take one stamp only.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StampLocks {
     /// Start timestamp of the transaction.

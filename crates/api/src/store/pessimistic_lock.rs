@@ -34,6 +34,10 @@ pub struct PessimisticLock {
 }
 
 impl PessimisticLock {
+    /// End of the reason why a transaction that is prewritten or decided gets no lock. The protocol
+    /// has no type for this error.
+    pub const TXN_ENDED: &str = "it cannot lock more keys";
+
     /// Creates a request that locks keys and returns their values.
     ///
     /// A single key is locked at its latest version, after waiting for other locks. Several keys

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kiva_api::store::MutationOp;
-use kiva_base::{Key, KeyError, Timestamp};
+use kiva_base::{Key, Timestamp};
 use tracing::instrument;
 
 use super::Transaction;
@@ -13,8 +13,6 @@ use crate::options::LockWait;
 use crate::own_writes::{self, PendingWrite};
 use crate::pessimistic_locks::PessimisticLocks;
 use crate::read_set::ReadSet;
-use crate::resolver::resolve_keys;
-use crate::settle::settle;
 use crate::snapshot::Snapshot;
 
 /// Prewritten value of a key that gets the commit timestamp: a number below all of them.
@@ -84,6 +82,16 @@ impl Transaction {
         fields(start_ts = %self.start_ts(), keys = self.writes.len())
     )]
     async fn commit_in_place(&mut self) -> Result<Option<Committed>, CommitError> {
+        match self.try_commit().await {
+            Err(error) if self.is_resumed && !error.is_unknown() => {
+                let commit_ts = Box::pin(self.confirm_failure(error)).await?;
+                Ok(Some(Committed { commit_ts, secondaries: None }))
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn try_commit(&mut self) -> Result<Option<Committed>, CommitError> {
         // Both are rare, and boxed to keep the future of other commits small.
         if !self.atomics.is_empty()
             && let Some(committed) = Box::pin(self.commit_atomics()).await?
@@ -138,7 +146,12 @@ impl Transaction {
     fn committer<'r>(&self) -> Committer<'r> {
         let core = self.snapshot.core();
         let committer = Committer::new(core, self.start_ts(), self.began, self.snapshot.timeout());
-        Committer { modes: self.modes, fresh_ts: self.fresh_ts, ..committer }
+        Committer {
+            modes: self.modes,
+            fresh_ts: self.fresh_ts,
+            is_resumed: self.is_resumed,
+            ..committer
+        }
     }
 
     fn locked_at(&self, key: &Key, change: &MutationOp) -> Option<Timestamp> {
@@ -253,20 +266,5 @@ impl Transaction {
             }
         }
         Ok(())
-    }
-
-    /// Decides the outcome of the commit, and removes its locks. Returns `unknown` if that fails.
-    async fn settle_own(&self, unknown: CommitError) -> Result<Timestamp, CommitError> {
-        let core = self.snapshot.core();
-        // A check leaves no record.
-        let written = self.writes.iter().filter(|(_, it)| **it != MutationOp::CheckNotExists);
-        let keys = written.map(|(key, _)| key).chain(self.atomics.keys());
-        let keys = Vec::from_iter(keys.map(|key| core.txn.wire(key)));
-        let Some(first) = keys.first().cloned() else { return Err(unknown) };
-        let start_ts = self.start_ts();
-        let settled = settle(core, start_ts, first.clone(), self.snapshot.timeout()).await;
-        let Ok(outcome) = settled else { return Err(unknown) };
-        core.spawn_cleanup(resolve_keys(core.clone(), start_ts, outcome, keys));
-        outcome.ok_or(CommitError::RolledBack(KeyError::TxnLockNotFound { key: Key(first) }))
     }
 }

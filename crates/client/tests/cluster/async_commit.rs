@@ -7,7 +7,7 @@ use kiva_base::{Key, KeyError, RegionError};
 use kiva_client::{Client, CommitError, CommitModes, KvPair};
 use kiva_testkit::client_world::{CallFault, World};
 
-use crate::lost_answers::lose_commit_answer;
+use crate::lost_answers::{lose_commit_answer, withhold_commit_ts};
 use crate::resolver::crash_in_commit;
 use crate::transaction::commit_puts;
 
@@ -113,18 +113,23 @@ fn a_lost_answer_is_retried() {
 }
 
 /// The first attempt has committed the transaction. The rest continues with two-phase commit, and
-/// must return the original commit timestamp.
+/// must return the original commit timestamp, whichever phase learns it.
 #[test]
 fn a_split_after_a_lost_answer_keeps_the_commit_timestamp() {
-    let world = World::txn(&[]);
-    let client = world.fast_client();
-    lose_commit_answer(&world);
-    let commit_ts = world.run(commit(&client, &["a", "z"])).unwrap();
-    world.run_ready_tasks();
-    assert!(world.trace().iter().any(|line| line.contains("KvCommit")), "two phases");
-    for key in ["a", "z"] {
-        assert_eq!(world.run(client.snapshot(commit_ts).get(key)).unwrap(), Some("new".into()));
-        assert_eq!(world.run(client.snapshot(commit_ts.prev()).get(key)).unwrap(), None);
+    for is_withheld in [false, true] {
+        let world = World::txn(&[]);
+        let client = world.fast_client();
+        lose_commit_answer(&world);
+        if is_withheld {
+            withhold_commit_ts(&world);
+        }
+        let commit_ts = world.run(commit(&client, &["a", "z"])).unwrap();
+        world.run_ready_tasks();
+        assert_eq!(world.trace().iter().any(|line| line.contains("KvCommit")), is_withheld);
+        for key in ["a", "z"] {
+            let read = |ts| world.run(client.snapshot(ts).get(key)).unwrap();
+            assert_eq!([commit_ts.prev(), commit_ts].map(read), [None, Some("new".into())]);
+        }
     }
 }
 
@@ -135,6 +140,7 @@ fn an_old_commit_that_cannot_be_found_is_undetermined() {
     let world = World::txn(&[]);
     let client = world.fast_client();
     lose_commit_answer(&world);
+    withhold_commit_ts(&world);
     let too_old = KeyError::TooOld { as_of: kiva_base::Timestamp(1) };
     world.fault("KvCommit", CallFault::Answer(KvReply::Commit(Err(too_old))));
     let error = world.run(commit(&client, &["a", "z"])).unwrap_err();

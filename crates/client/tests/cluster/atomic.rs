@@ -10,7 +10,7 @@ use kiva_testkit::client_world::{CallFault, World};
 use crate::transaction::commit_puts;
 
 /// Boundaries with which `a` and `z` are in one region, and in two.
-const LAYOUTS: [&[&str]; 2] = [&[], &["m"]];
+pub(crate) const LAYOUTS: [&[&str]; 2] = [&[], &["m"]];
 
 /// Formats pairs as `a=1 b=2`.
 pub(crate) fn show(pairs: &[KvPair]) -> String {

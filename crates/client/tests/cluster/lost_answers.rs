@@ -32,6 +32,13 @@ pub(crate) fn lose_commit_answer(world: &World) {
     world.fault("KvPrewrite", CallFault::First(Box::new(split)));
 }
 
+/// The next two prewrites succeed without the timestamp of that commit, as on stores of 0.4.
+pub(crate) fn withhold_commit_ts(world: &World) {
+    for _ in 0..2 {
+        world.fault("KvPrewrite", CallFault::Answer(KvReply::Prewrite(Ok(Default::default()))));
+    }
+}
+
 fn assert_undetermined(world: &World, error: &CommitError) {
     assert!(matches!(error, CommitError::Undetermined { .. }), "{error}");
     world.state().faults.clear();
@@ -49,6 +56,7 @@ fn a_commit_refused_until_timeout_stays_undetermined() {
     let client = world.fast_client();
     let txn = begin(&world, &client, &["a", "z"]);
     lose_commit_answer(&world);
+    withhold_commit_ts(&world);
     for _ in 0..1_000 {
         let busy = RegionError::ServerIsBusy { reason: "overloaded".into() };
         world.fault("KvCommit", CallFault::Refuse(busy));
@@ -67,6 +75,7 @@ fn a_missing_timestamp_leaves_a_lost_commit_undetermined() {
         "KvPrewrite",
         CallFault::First(Box::new(|world| world.state().scheduler_down = true)),
     );
+    withhold_commit_ts(&world);
     let error = world.run(txn.commit()).unwrap_err();
     assert_undetermined(&world, &error);
 }

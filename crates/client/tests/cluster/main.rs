@@ -14,6 +14,7 @@ mod locks;
 mod lost_answers;
 mod progress;
 mod raw;
+mod repeated_commits;
 mod replicas;
 mod resolver;
 mod rivals;

@@ -33,7 +33,8 @@ use crate::command::{
 use crate::error::{Error, Refusal};
 use crate::latch::{LatchScope, Latches};
 use crate::limits::{
-    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, LOCK_WAIT_MAX, SHORT_BATCH_MAX, check_value,
+    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, LOCK_WAIT_MAX,
+    SHORT_BATCH_MAX, check_value,
 };
 use crate::metrics::{CommandKind, CommandStage};
 use crate::txn::lock_of;
@@ -290,7 +291,10 @@ impl WriteCommand for AtomicBatch {
     }
 
     fn is_long(&self) -> bool {
-        self.requests.len() > SHORT_BATCH_MAX
+        let is_old = |it: &AtomicCommit| {
+            it.min_commit_ts.physical_ms() > it.start_ts.physical_ms() + ATOMIC_SHORT_AGE_MS
+        };
+        self.requests.len() > SHORT_BATCH_MAX || self.requests.iter().any(is_old)
     }
 
     fn fall_back_to_two_phases(&mut self) {

@@ -147,7 +147,8 @@ impl<'a> AcceptedMutations<'a> {
                     let lock = Lock { shared_with, ..accepted.to_lock(request, &mut writer) };
                     writer.put_lock(&accepted.key, &lock);
                 }
-                if request.mode == CommitMode::TwoPhases {
+                // These keys have their part in an async commit, whatever this request asks for.
+                if is_repetition && !self.has_two_phase_lock {
                     reply.min_commit_ts = self.locked_min_commit_ts;
                 }
             }

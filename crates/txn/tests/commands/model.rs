@@ -358,6 +358,23 @@ fn model_prewrite(model: &mut Model, request: &Prewrite, max_ts: Timestamp) -> S
     if *mode == CommitMode::OnePhase { StepResult::Committed(calculated) } else { StepResult::Ok }
 }
 
+/// Commits the locked keys at the timestamp of those that are committed already, if there are any.
+fn model_commit(
+    model: &mut Model,
+    keys: BTreeSet<Key>,
+    txn: Timestamp,
+    requested: Timestamp,
+) -> StepResult {
+    let commit =
+        |model: &mut Model, ts| all_or_none(model, keys.clone(), |_, it| it.commit(txn, ts));
+    let unlocked = keys.iter().filter_map(|key| model.get(key)).filter(|it| !it.is_locked_by(txn));
+    let earlier = unlocked.filter_map(|it| it.own_commit(txn)).rfind(|ts| *ts != requested);
+    match commit(&mut model.clone(), requested) {
+        StepResult::Ok => commit(model, earlier.unwrap_or(requested)),
+        refused => refused,
+    }
+}
+
 /// Stops at the first key without a lock.
 fn model_check_secondaries(model: &mut Model, txn: Timestamp, keys: &[usize]) -> StepResult {
     for position in keys {
@@ -570,9 +587,12 @@ impl World {
             Step::Commit { txn, keys } => {
                 // In key order: the first error is returned.
                 let keys: BTreeSet<Key> = keys.iter().copied().map(key).collect();
-                all_or_none(&mut self.model, keys, |_, model| {
-                    model.commit(start_ts(*txn), commit_ts(*txn, equals_start_ts))
-                })
+                model_commit(
+                    &mut self.model,
+                    keys,
+                    start_ts(*txn),
+                    commit_ts(*txn, equals_start_ts),
+                )
             }
             Step::Rollback { txn, keys } => {
                 let keys = keys.iter().copied().map(key);
