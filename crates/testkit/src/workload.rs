@@ -246,6 +246,16 @@ pub trait Workload: Send + Sync {
         None
     }
 
+    /// Returns the number of [probes](crate::sim::runner).
+    fn probes(&self) -> u64 {
+        0
+    }
+
+    /// Runs one probe: work that must succeed during a fault, and is retried until it does.
+    fn probe(&self, _: WorkloadClient) -> ClientTask {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Returns the log in which the cluster is to record the versions of the workload's keys.
     fn commit_log(&self) -> Option<CommitLog> {
         None

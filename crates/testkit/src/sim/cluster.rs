@@ -36,6 +36,7 @@ mod journal_loss;
 mod key_coverage;
 mod keys;
 mod large_txn;
+mod link_faults;
 mod lone_member;
 mod machine;
 mod members;
@@ -45,11 +46,13 @@ mod process;
 mod random_placement;
 mod run_seed;
 mod scheduler;
+mod scheduler_group;
 mod scheduler_member;
 mod single_key_txn;
 mod startup;
 mod store_checks;
 mod swarm_setup;
+mod upgrade;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -57,6 +60,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Clock, IgnorePoison, Moment, RegionId, StoreId};
+use kiva_control::gc::GcPort;
 
 pub use self::config::{Incident, SimConfig};
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
@@ -85,7 +89,7 @@ use crate::workload::KvClient;
 const REGION: RegionId = RegionId::new(1).expect("not zero");
 
 /// Host name of the scheduler.
-const SCHEDULER: Host = Host::Scheduler(1);
+const SCHEDULER: Host = Host::SCHEDULER;
 
 /// Start of injected crashes that spare a majority: by then a leader is elected and clients are
 /// working.
@@ -106,6 +110,10 @@ pub struct SimCluster {
     /// RPCs among clients, stores and the scheduler.
     rpc_net: SimNetwork<ClusterMsg>,
     scheduler: SimScheduler,
+    /// Machines of the scheduler's members, unless it has a lone one.
+    members: Option<Box<SimCluster>>,
+    /// Connections of members on these machines to the stores of their cluster.
+    gc_port: Option<Arc<dyn GcPort>>,
     placement: RandomPlacement,
     handle: ClusterHandle,
     /// Accurate clock of the clients.
@@ -146,6 +154,7 @@ enum SimStep {
     BackgroundTask(usize),
     Maintenance(usize),
     ExpireStreams(usize),
+    Members,
     Action,
 }
 
@@ -170,6 +179,8 @@ impl SimCluster {
             snapshot_net: SimNetwork::new(sim.rng.stream("streams"), LinkConditions::GOOD),
             rpc_net: SimNetwork::new(sim.rng.stream("door"), LinkConditions::GOOD),
             scheduler: SimScheduler::start(sim, &config, handle.clone()),
+            members: None,
+            gc_port: None,
             placement: RandomPlacement::new(if keeps_voters { voters_min } else { 0 }),
             handle,
             clock: sim.time.clock(),
@@ -216,6 +227,14 @@ impl SimCluster {
         } else {
             cluster.scheduler.adopt(regions);
         }
+        if cluster.config.is_upgrading {
+            cluster.scheduler.downgrade();
+            let upgrade = upgrade::finish(ports.clone(), sim.rng.stream("upgrade"));
+            sim.executor.start(SCHEDULER, "upgrade", upgrade);
+        }
+        if cluster.config.has_scheduler_group {
+            cluster.start_members(sim);
+        }
         for host in cluster.hosts() {
             cluster.start_process(host, sim);
         }
@@ -257,8 +276,11 @@ impl SimCluster {
     }
 
     fn position(host: Host) -> usize {
-        let Host::Store(number) = host else { panic!("{host} is not the machine of a store") };
-        number.get() as usize - 1
+        match host {
+            Host::Store(number) => number.get() as usize - 1,
+            Host::Scheduler(number @ 1..) => number as usize - 1,
+            _ => panic!("{host} is no machine"),
+        }
     }
 
     /// Returns the machine that has the directory of a store.
@@ -286,6 +308,7 @@ impl SimCluster {
             || (is_due(self.rpc_net.next_at()) && take(SimStep::Message))
             || (is_due(self.next_disconnect()) && take(SimStep::Disconnect))
             || (!self.handle.queue().is_empty() && take(SimStep::Action))
+            || (self.members.as_ref().is_some_and(|it| it.can_step(now)) && take(SimStep::Members))
             || self.machines.iter().enumerate().any(|(position, machine)| {
                 if is_due(machine.next_crash_or_restart())
                     && take(SimStep::CrashOrRestart(position))
@@ -350,10 +373,13 @@ impl SimCluster {
                 if let Some(((_, task), (host, call))) = self.disconnects.pop_first() {
                     self.trace(sim, host, format_args!("aborts a disconnected request"));
                     self.count("disconnected clients", 1);
-                    self.running_commands.remove(&call);
+                    if let Some((_, client)) = self.running_commands.remove(&call) {
+                        self.reply(host, client, call, StoreReply::Unknown);
+                    }
                     sim.executor.drop_task(task);
                 }
             }
+            SimStep::Members => self.step_members(sim),
             SimStep::Action => {
                 let action = self.handle.queue().pop_front();
                 action.expect("an action is queued")(self, sim);
@@ -538,6 +564,8 @@ impl SimCluster {
         self.config.task_stalls = Probability::NEVER;
         self.config.has_slow_tasks = false;
 
+        self.recover_scheduler(sim);
+        self.rpc_net.heal();
         self.raft_net.heal();
         self.snapshot_net.heal();
         self.set_links(&LinkConditions::GOOD);
@@ -556,20 +584,6 @@ impl SimCluster {
         for host in self.hosts() {
             self.start_process(host, sim);
         }
-    }
-
-    fn set_links(&mut self, link: &LinkConditions) {
-        self.raft_net.set_default_conditions(link.clone());
-        let steady = LinkConditions {
-            duplication: Probability::NEVER,
-            reordering: Probability::NEVER,
-            // Connections that stall for longer are closed by their peers.
-            long_delay: LinkConditions::GOOD.long_delay,
-            ..link.clone()
-        };
-        self.snapshot_net.set_default_conditions(steady.clone());
-        self.rpc_net
-            .set_default_conditions(LinkConditions { reordering: link.reordering, ..steady });
     }
 }
 
@@ -626,7 +640,8 @@ impl SystemUnderTest for SimCluster {
         let crashes = self.machines.iter().filter_map(Machine::next_crash_or_restart);
         let networks =
             [self.raft_net.next_at(), self.snapshot_net.next_at(), self.rpc_net.next_at()];
-        let others = networks.into_iter().chain([self.next_disconnect()]).flatten();
+        let members = self.members.as_ref().and_then(|it| it.next_at());
+        let others = networks.into_iter().chain([self.next_disconnect(), members]).flatten();
         machines.chain(crashes).chain(others).min()
     }
 
@@ -678,6 +693,10 @@ impl SystemUnderTest for SimCluster {
                 self.raft_net.heal();
                 self.snapshot_net.heal();
             }
+            Fault::CutLink(one, other) => self.set_cut(*one, *other, true),
+            Fault::RestoreLink(one, other) => self.set_cut(*one, *other, false),
+            Fault::SchedulerFails(seed) => self.fail_scheduler(*seed, sim),
+            Fault::SchedulerRecovers => self.recover_scheduler(sim),
             Fault::SetLinks(link) => self.set_links(link),
             Fault::ClockJump(host, by) => self.machine(*host).clock.jump_wall(*by),
             Fault::ClockDrift(host, millionths) => self.machine(*host).clock.set_drift(*millionths),
@@ -695,12 +714,17 @@ impl SystemUnderTest for SimCluster {
                 }
             }
             Fault::ChangePlacement(_) if self.config.scheduler_places => {}
-            Fault::ChangePlacement(seed) => self.change_placement(*seed),
+            Fault::ChangePlacement(seed) => self.start_placement_change(*seed),
             Fault::RecoverAll => self.recover_all(sim),
         }
     }
 
+    fn draw_tolerable_fault(&mut self) -> Option<Fault> {
+        self.tolerable_fault()
+    }
+
     fn check_invariants(&self) -> Result<(), String> {
+        self.members.iter().try_for_each(|it| it.check_invariants())?;
         self.invariants.verdict()
     }
 

@@ -36,6 +36,14 @@ pub enum Fault {
     OneWayPartition(Host, Host),
     /// Ends all partitions.
     Heal,
+    /// Blocks all traffic between two hosts of any kind.
+    CutLink(Host, Host),
+    /// Restores that link.
+    RestoreLink(Host, Host),
+    /// Outage of the scheduler or of some of its members, drawn from this seed.
+    SchedulerFails(u64),
+    /// Ends that outage.
+    SchedulerRecovers,
     /// Changes the conditions of all links.
     SetLinks(LinkConditions),
     /// Changes the wall time of a host by this many milliseconds.
@@ -127,6 +135,10 @@ pub struct FaultProfile {
     pub rolling_partition: Probability,
     /// Partitions in one direction, between two hosts.
     pub one_way_partitions: Option<FaultTiming>,
+    /// Losses of single links between stores, the scheduler and the first clients.
+    pub link_losses: Option<FaultTiming>,
+    /// Outages of the scheduler.
+    pub scheduler_outages: Option<FaultTiming>,
     /// Periods during which links behave like `poor_link`.
     pub poor_link_periods: Option<FaultTiming>,
     /// Link conditions during those periods.
@@ -162,6 +174,8 @@ impl FaultProfile {
             partitions: None,
             rolling_partition: Probability::NEVER,
             one_way_partitions: None,
+            link_losses: None,
+            scheduler_outages: None,
             poor_link_periods: None,
             poor_link: LinkConditions::POOR,
             clock_jumps: None,
@@ -320,6 +334,18 @@ impl FaultSchedule {
                 self.add(end, Fault::Heal);
             }
         }
+        for (at, end, mut rng) in draw_times(rng, "cut", profile.link_losses.as_ref(), profile) {
+            let first = rng.index(hosts.len());
+            let client = Host::Client(rng.number(0..4));
+            let (one, other) = match rng.index(6) {
+                0 => (hosts[first], hosts[(first + 1) % hosts.len()]),
+                1 => (hosts[first], client),
+                2 => (client, Host::SCHEDULER),
+                _ => (hosts[first], Host::SCHEDULER),
+            };
+            self.add(at, Fault::CutLink(one, other));
+            self.add(end, Fault::RestoreLink(one, other));
+        }
         for (at, end, _) in draw_times(rng, "links", profile.poor_link_periods.as_ref(), profile) {
             self.add(at, Fault::SetLinks(profile.poor_link.clone()));
             self.add(end, Fault::SetLinks(LinkConditions::GOOD));
@@ -356,6 +382,12 @@ impl FaultSchedule {
     }
 
     fn draw_restarts(&mut self, rng: &SimRng, profile: &FaultProfile, hosts: &[Host]) {
+        for (at, end, mut rng) in
+            draw_times(rng, "outage", profile.scheduler_outages.as_ref(), profile)
+        {
+            self.add(at, Fault::SchedulerFails(rng.next_u64()));
+            self.add(end, Fault::SchedulerRecovers);
+        }
         for (at, end, _) in draw_times(rng, "restart", profile.restarts.as_ref(), profile) {
             for &host in hosts {
                 self.add(at, Fault::StopProcess(host, profile.restart_mode));
@@ -420,6 +452,10 @@ impl fmt::Display for Fault {
             }
             Self::OneWayPartition(from, to) => write!(f, "one-way partition {from} -> {to}"),
             Self::Heal => f.write_str("partitions heal"),
+            Self::CutLink(one, other) => write!(f, "link between {one} and {other} is cut"),
+            Self::RestoreLink(one, other) => write!(f, "link between {one} and {other} is back"),
+            Self::SchedulerFails(_) => f.write_str("scheduler fails"),
+            Self::SchedulerRecovers => f.write_str("scheduler recovers"),
             Self::SetLinks(link) if *link == LinkConditions::GOOD => f.write_str("links recover"),
             Self::SetLinks(_) => f.write_str("links degrade"),
             Self::ClockJump(host, ms) => write!(f, "wall time of {host} jumps by {ms} ms"),
@@ -452,6 +488,8 @@ impl Fault {
             Self::PauseProcess(_) => "pauses",
             Self::Partition(..) => "partitions",
             Self::OneWayPartition(..) => "one-way partitions",
+            Self::CutLink(..) => "lost links",
+            Self::SchedulerFails(_) => "scheduler outages",
             Self::SetLinks(link) if *link != LinkConditions::GOOD => "periods of degraded links",
             Self::ClockJump(..) => "clock jumps",
             Self::ClockDrift(..) => "drifting clocks",
@@ -468,6 +506,8 @@ impl Fault {
             | Self::StartProcess(_)
             | Self::ResumeProcess(_)
             | Self::Heal
+            | Self::RestoreLink(..)
+            | Self::SchedulerRecovers
             | Self::DiskRecovers(_)
             | Self::RecoverAll => return None,
         })

@@ -18,6 +18,9 @@ pub enum Host {
 }
 
 impl Host {
+    /// The scheduler as stores and clients see it. Its members count from one.
+    pub const SCHEDULER: Self = Self::Scheduler(0);
+
     /// Returns the store with this id.
     ///
     /// # Panics

@@ -167,6 +167,17 @@ impl<M: Clone> SimNetwork<M> {
         }
     }
 
+    /// Blocks or unblocks traffic between two hosts, in both directions.
+    pub fn set_cut(&mut self, one: Host, other: Host, is_cut: bool) {
+        for link in [(one, other), (other, one)] {
+            if is_cut {
+                self.blocked.insert(link);
+            } else {
+                self.blocked.remove(&link);
+            }
+        }
+    }
+
     /// Unblocks all links.
     pub fn heal(&mut self) {
         self.blocked.clear();

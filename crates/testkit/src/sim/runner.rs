@@ -14,6 +14,9 @@
 //!
 //! A workload may ask for a [liveness phase](crate::workload::liveness) before its clients end. The
 //! deadline then counts from the end of that phase.
+//!
+//! A workload may also have *probes*, which run before it verifies. The recovered cluster gets one
+//! more fault, which leaves it its majorities, and lasts until all probes have ended.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,6 +42,10 @@ const REST_TIME: Duration = Duration::from_secs(6);
 
 /// Rounds of the liveness phase. In the first, a client may win only because it has woken first.
 const LIVENESS_ROUNDS: u32 = 3;
+
+/// Time in which the probes must end. It covers their own pauses, a failover, the expiry of
+/// abandoned locks, and the backoff of TiKV's clients.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(25);
 
 /// Context that all parts of a simulation share.
 pub struct SimContext {
@@ -80,6 +87,11 @@ pub trait SystemUnderTest {
 
     /// Injects a fault, or recovers from one.
     fn inject(&mut self, fault: &Fault, sim: &mut SimContext);
+
+    /// Draws a fault during which the settled cluster has to keep working.
+    fn draw_tolerable_fault(&mut self) -> Option<Fault> {
+        None
+    }
 
     /// Checks the invariants that hold at any time. Called after every step.
     fn check_invariants(&self) -> Result<(), String>;
@@ -176,8 +188,12 @@ pub fn run_workload(
         deadline = run.sim.time.now() + recovery_time;
     }
     workload.stop();
-    let is_idle = |run: &RunState<'_>| run.sim.executor.count_of(Host::is_client) == 0;
     run.until(deadline, is_idle)?;
+    if workload.probes() > 0 {
+        run.until(deadline, |run| run.cluster.is_settled(run.sim))?;
+        run.probe()?;
+        deadline = run.sim.time.now() + recovery_time;
+    }
     run.verify();
     run.until(deadline, is_idle)?;
     let verdict = workload.verdict().map_err(|error| RunFailure(error.to_string()))?;
@@ -191,6 +207,10 @@ pub fn run_workload(
         None => verdict,
     };
     Ok(RunSummary { simulated: run.sim.time.now().elapsed(), steps: run.steps, verdict, faults })
+}
+
+fn is_idle(run: &RunState<'_>) -> bool {
+    run.sim.executor.count_of(Host::is_client) == 0
 }
 
 struct RunState<'a> {
@@ -250,6 +270,25 @@ impl RunState<'_> {
         Ok(longest)
     }
 
+    /// Checks that the probes end in time during a fault that the cluster tolerates.
+    fn probe(&mut self) -> Result<(), RunFailure> {
+        let Some(fault) = self.cluster.draw_tolerable_fault() else { return Ok(()) };
+        self.inject(&fault);
+        for number in 0..self.workload.probes() {
+            let client = self.new_client(number);
+            self.sim.executor.start(Host::Client(number), "probe", self.workload.probe(client));
+        }
+        let ended = self.until(self.sim.time.now() + PROBE_TIME_MAX, is_idle);
+        ended.map_err(|failure| RunFailure(format!("after \"{fault}\": {failure}")))?;
+        self.inject(&Fault::RecoverAll);
+        Ok(())
+    }
+
+    fn inject(&mut self, fault: &Fault) {
+        self.sim.trace.record(self.sim.time.now(), Host::Simulator, format_args!("{fault}"));
+        self.cluster.inject(fault, self.sim);
+    }
+
     fn verify(&mut self) {
         let number = self.workload.clients();
         let client = self.new_client(number);
@@ -287,11 +326,10 @@ impl RunState<'_> {
     fn step(&mut self, deadline: Moment) -> Result<(), RunFailure> {
         let now = self.sim.time.now();
         if let Some(fault) = self.schedule.pop(now) {
-            self.sim.trace.record(now, Host::Simulator, format_args!("{fault}"));
             if let Some(kind) = fault.kind() {
                 *self.faults.entry(kind).or_default() += 1;
             }
-            self.cluster.inject(&fault, self.sim);
+            self.inject(&fault);
             return Ok(());
         }
         let choices = (self.cluster.can_step(now), self.sim.executor.has_ready());

@@ -104,6 +104,19 @@ impl Workload for Swarm {
         })
     }
 
+    fn probes(&self) -> u64 {
+        3
+    }
+
+    fn probe(&self, client: WorkloadClient) -> ClientTask {
+        let mut client = SwarmClient::new(client, &self.shared);
+        Box::pin(async move {
+            // Leases and known timestamps hide a fault at first.
+            client.pause(3_000).await;
+            client.commit_at_last().await;
+        })
+    }
+
     fn commit_log(&self) -> Option<CommitLog> {
         Some(self.shared.log.clone())
     }

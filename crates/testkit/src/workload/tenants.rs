@@ -95,6 +95,14 @@ impl Workload for WithTenants<'_> {
         self.workload.liveness()
     }
 
+    fn probes(&self) -> u64 {
+        self.workload.probes()
+    }
+
+    fn probe(&self, client: WorkloadClient) -> ClientTask {
+        self.workload.probe(client)
+    }
+
     fn stop(&self) {
         self.workload.stop();
         for tenant in &self.tenants {

@@ -20,6 +20,7 @@ use kiva_client::rpc::{
 };
 use kiva_client::{ApiVersion, Client, Options, Ports};
 use kiva_kv::{CommandContext, Dispatch, Executor};
+use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 use kiva_scheduler::{Error as SchedulerError, Keyspace, RegionHeartbeat, Scheduler, wire};
 
 use super::handle::ClusterHandle;
@@ -87,7 +88,23 @@ impl SimPorts {
         self.handle.run(|cluster, _| cluster.scheduler.current()).await.serve(call).await
     }
 
-    fn call_scheduler<T: Send + 'static, F: Future<Output = Result<T, SchedulerError>> + Send>(
+    /// Returns the scheduler, if it has a leader. Never returns if the link is cut.
+    async fn reach_leader(&self) -> Option<SimLeader> {
+        let host = self.host;
+        let reached = self.handle.run(move |cluster, _| {
+            (!cluster.rpc_net.is_blocked(host, Host::SCHEDULER)).then(|| cluster.serving_leader())
+        });
+        match reached.await {
+            Some(leader) => leader,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Runs a call on the scheduler, over the network.
+    pub(super) fn call_scheduler<
+        T: Send + 'static,
+        F: Future<Output = Result<T, SchedulerError>> + Send,
+    >(
         &self,
         call: impl FnOnce(SimLeader) -> F + Send + 'static,
     ) -> SchedulerFuture<T> {
@@ -98,7 +115,10 @@ impl SimPorts {
             // The timestamps of a new cluster at the same address say nothing about the old data.
             let is_own = |it: &SimLeader| it.scheduler.cluster_id().get() == CLUSTER_ID;
             let checked = |it| OptionFuture::from(is_own(&it).then(|| call(it)));
-            let answer = ports.call_leader(checked).await;
+            let served = async { Some(ports.reach_leader().await?.serve(checked).await) };
+            let answer = with_timeout(&ports.clock, SCHEDULER_TIMEOUT, served).await.flatten();
+            let answer =
+                answer.ok_or(SchedulerCallError::Unreachable("no leader answers".into()))?;
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
             let answer = answer.ok_or(SchedulerCallError::Refused("mismatch cluster id".into()))?;
             answer.map_err(|error| match error {

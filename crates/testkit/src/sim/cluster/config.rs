@@ -57,6 +57,10 @@ pub struct SimConfig {
     pub uses_transactions: bool,
     /// The stores host the scheduler's members, and clients send requests to the scheduler.
     pub hosts_scheduler: bool,
+    /// The scheduler has three members on machines of their own, instead of a lone one.
+    pub has_scheduler_group: bool,
+    /// The cluster starts at the previous cluster version, which rises during the run.
+    pub is_upgrading: bool,
     /// The stores host the members of etcd's group, with these settings.
     pub etcd: Option<kiva_etcd::Options>,
     /// Source that this group follows at first.
@@ -154,6 +158,8 @@ impl SimConfig {
             pauses_stop_clocks: false,
             uses_transactions: false,
             hosts_scheduler: false,
+            has_scheduler_group: false,
+            is_upgrading: false,
             etcd: None,
             followed: None,
             commit_log: None,

@@ -98,15 +98,15 @@ impl SimPorts {
         serve: MemberCall<T>,
     ) -> SchedulerCallResult<T> {
         let member = url.parse().expect("the URL is an id");
+        let host = self.host;
         let call = async {
             self.clock.sleep(self.handle.run(|it, _| it.rpc_net.stream_delay()).await).await;
             let arrival = move |cluster: &mut SimCluster, _: &mut _| {
                 let answer = match cluster.scheduler.cut_off.filter(|(it, _)| *it == member) {
+                    _ if cluster.rpc_net.is_blocked(host, SCHEDULER) => return None,
                     Some((_, CutOff::Silent)) => return None,
-                    Some((_, CutOff::Refusing)) => {
-                        ready(Err(SchedulerClientError::unanswered(CALL, "not leader"))).boxed()
-                    }
-                    None => serve(cluster, member),
+                    None if !cluster.scheduler.is_down => serve(cluster, member),
+                    _ => ready(Err(SchedulerClientError::unanswered(CALL, "not leader"))).boxed(),
                 };
                 Some((answer, cluster.rpc_net.stream_delay()))
             };

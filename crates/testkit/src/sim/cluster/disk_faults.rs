@@ -75,6 +75,9 @@ impl SimCluster {
         };
         self.machines.iter().all(|machine| !machine.is_excluded && is_stable(machine))
             && !self.config.damages_files()
+            // The loss takes an id within its step.
+            && self.members.is_none()
+            && !self.scheduler.is_down
             && !self.placement.has_goals()
             && self.covers_all()
             && self.placement.records().all(|it| self.placement.tolerates_lost_disk(it.region.id))

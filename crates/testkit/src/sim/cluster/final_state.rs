@@ -21,6 +21,7 @@ impl SimCluster {
         let is_idle = |machine: &super::Machine| machine.running().is_some_and(|it| it.is_idle());
         if !self.machines.iter().all(is_idle)
             || self.placement.has_goals()
+            || self.scheduler.is_down
             || self.scheduler.is_busy(sim.time.now())
             || !self.covers_all()
             || !self.placement.records().all(is_settled)
@@ -48,10 +49,14 @@ impl SimCluster {
             })
         };
         // Tasks that never end: on each store its agent, and a member of the scheduler or of etcd;
-        // on the scheduler its member, the checks of its streams, and perhaps its elections.
+        // on the scheduler its members, the checks of its streams, and perhaps its elections.
         let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
         let members = if has_members { self.machines.len() } else { 0 };
-        let others = self.machines.len() + 2 + usize::from(self.config.scheduler_term.is_some());
+        let schedulers = self.members.as_ref().map_or(1, |it| it.machines.len());
+        let others = self.machines.len()
+            + schedulers
+            + 1
+            + usize::from(self.config.scheduler_term.is_some());
         let is_whole = |machine: &super::Machine| {
             machine.running().is_some_and(|it| machine.dir.engine.is_whole(&it.router.ranges()))
         };

@@ -22,11 +22,11 @@ pub(super) async fn run(ports: SimPorts, mut rng: SimRng) {
         if ports.handle.run(|cluster, _| cluster.have_faults_ended).await {
             return;
         }
-        let read = ports.call_leader(async |it| {
+        let read = ports.call_scheduler(async |it| {
             let now = it.scheduler.timestamps(1).await?;
             Ok::<_, Error>((now, it.scheduler.range_changes(Timestamp::ZERO).await?))
         });
-        let (now, journal) = read.await.expect("only this task changes the leader");
+        let Ok((now, journal)) = read.await else { continue };
         let changes = journal.map(|it| it.changes).unwrap_or_default();
         ports.handle.run(move |cluster, sim| cluster.lose_range_journal(changes, now, sim)).await;
     }

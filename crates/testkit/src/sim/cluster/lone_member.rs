@@ -36,7 +36,7 @@ use super::scheduler_member::{MemberScheduler, UnreachableMembers};
 use crate::sim::SimSpawner;
 
 /// Shortest interval of GC rounds.
-const GC_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const GC_INTERVAL: Duration = Duration::from_millis(300);
 /// Size of a log segment in bytes.
 const SEGMENT_SIZE: u64 = 64 * 1024;
 

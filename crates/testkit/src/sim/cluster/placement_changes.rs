@@ -2,16 +2,30 @@
 //! merges.
 
 use bytes::Bytes;
-use kiva_base::RegionId;
+use kiva_base::{PeerId, RegionId};
 use kiva_engine::{Cf, Order};
 
-use super::SimCluster;
 use super::machine::Machine;
+use super::{SCHEDULER, SimCluster};
 use crate::sim::{Probability, SimRng};
 
 impl SimCluster {
-    /// Draws a placement change, and gives it to the scheduler.
-    pub(super) fn change_placement(&mut self, seed: u64) {
+    /// Fetches an id for a new peer, and then draws a placement change.
+    pub(super) fn start_placement_change(&self, seed: u64) {
+        let ports = self.client_ports(SCHEDULER, seed);
+        ports.spawner.clone().start("placement change", async move {
+            if let Ok(id) = ports.call_scheduler(async |it| it.scheduler.ids(1).await).await {
+                let id = PeerId::new(id).expect("ids start at one");
+                ports.handle.post(move |cluster, _| cluster.change_placement(seed, id));
+            }
+        });
+    }
+
+    fn change_placement(&mut self, seed: u64, new_peer: PeerId) {
+        // A disk that was lost meanwhile would count the new peer among its own.
+        if self.have_faults_ended || self.machines.iter().any(|it| it.lost_below > new_peer.get()) {
+            return;
+        }
         let mut rng = SimRng::from_seed(seed);
         let regions: Vec<_> = self.placement.records().map(|it| it.region.id).collect();
         let Some(&region) = rng.choose(&regions) else { return };
@@ -27,7 +41,7 @@ impl SimCluster {
             self.placement.change_placement(
                 region,
                 rng.next_u64(),
-                self.config.changes_members,
+                self.config.changes_members.then_some(new_peer),
                 &self.scheduler,
             );
         }

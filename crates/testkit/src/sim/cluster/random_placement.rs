@@ -130,12 +130,13 @@ impl RandomPlacement {
         self.lost_disks.get(&peer.store).is_some_and(|below| peer.id.get() < *below)
     }
 
-    /// Plans a random change of a region: a leader transfer, or peers added, removed or replaced.
+    /// Plans a random change of a region: a leader transfer or, given an id for a new peer, perhaps
+    /// peers added, removed or replaced.
     pub(super) fn change_placement(
         &mut self,
         region: RegionId,
         seed: u64,
-        changes_members: bool,
+        new_peer: Option<PeerId>,
         scheduler: &SimScheduler,
     ) {
         let Some(known) = self.known.get(&region) else { return };
@@ -145,16 +146,14 @@ impl RandomPlacement {
         let leader = known.leader;
         let voters: Vec<_> =
             peers.iter().filter(|peer| peer.role == PeerRole::Voter).copied().collect();
-        if !changes_members || rng.number(0..3) == 0 {
+        let Some(id) = new_peer.filter(|_| rng.number(0..3) > 0) else {
             goals.extend(rng.choose(&voters).map(|voter| PlacementGoal::TransferLeader(*voter)));
             self.goals.entry(region).or_default().queue.extend(goals);
             return;
-        }
+        };
         let Some(store) = rng.choose(&scheduler.leader.stores()).map(|it| it.store.id) else {
             return;
         };
-        let id =
-            PeerId::new(scheduler.accepted(scheduler.leader.ids(1))).expect("ids start at one");
         let existing = peers.iter().find(|peer| peer.store == store).copied();
         let choice = rng.number(0..4);
         match existing {

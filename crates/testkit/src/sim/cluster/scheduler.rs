@@ -1,8 +1,9 @@
 //! The product's scheduler in a simulated cluster.
 //!
-//! It is a [lone member](super::lone_member); the workloads `schedule` and `members` test groups of
-//! several. Stores reach it at the addresses of three members, one of which may be cut off. An
-//! election restarts its agent: the new leader loads the records again, and knows nothing else.
+//! It is a [lone member](super::lone_member), unless a [group](super::scheduler_group) has replaced
+//! that. Stores reach it at the addresses of three members, one of which may be cut off. An
+//! election restarts the lone member's agent: the new leader loads the records again, and knows
+//! nothing else.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -54,6 +55,9 @@ pub(super) struct SimScheduler {
     /// Scheduler of the current term. Calls that save go through [`Self::accepted`].
     pub(super) leader: Scheduler,
     pub(super) leader_id: u64,
+    answers: LeaderAnswers,
+    /// True if that leader has failed, and has no successor yet.
+    pub(super) is_down: bool,
     /// Member without a majority. Its streams stay open, and carry nothing.
     pub(super) cut_off: Option<(u64, CutOff)>,
     streams: BTreeMap<Host, SimHeartbeatStream>,
@@ -144,6 +148,8 @@ impl SimScheduler {
         let scheduler = Self {
             leader: agent.answers.scheduler.clone(),
             leader_id: 1,
+            answers: agent.answers.clone(),
+            is_down: false,
             cut_off: None,
             streams: BTreeMap::new(),
             term: 0,
@@ -198,9 +204,13 @@ impl SimScheduler {
 
     /// Returns the scheduler of the current term.
     pub(super) fn current(&self) -> SimLeader {
+        self.with_answers(self.answers.clone())
+    }
+
+    pub(super) fn with_answers(&self, answers: LeaderAnswers) -> SimLeader {
         SimLeader {
-            scheduler: self.leader.clone(),
-            answers: self.agent.answers.clone(),
+            scheduler: answers.scheduler.clone(),
+            answers,
             replica: self.member.replica.clone(),
             newest_ts: self.newest_ts.clone(),
         }
@@ -215,8 +225,19 @@ impl SimScheduler {
     pub(super) fn elect(&mut self) {
         self.agent.end();
         self.agent = self.host.lead(&self.member);
-        self.leader = self.agent.answers.scheduler.clone();
-        self.leader_id = self.leader_id % MEMBERS + 1;
+        self.set_leader(self.leader_id % MEMBERS + 1, self.agent.answers.clone());
+    }
+
+    pub(super) fn set_leader(&mut self, id: u64, answers: LeaderAnswers) {
+        self.lose_leader();
+        self.leader = answers.scheduler.clone();
+        self.leader_id = id;
+        self.answers = answers;
+        self.is_down = false;
+    }
+
+    pub(super) fn lose_leader(&mut self) {
+        self.is_down = true;
         self.term += 1;
         let cut_off = self.cut_off.map(|(member, _)| member);
         self.end_streams(|_, stream| Some(stream.member) != cut_off);
@@ -281,7 +302,7 @@ impl SimCluster {
     ) {
         self.scheduler.end_streams(|other, _| other == host);
         let handle = self.handle.clone();
-        let heartbeats = self.scheduler.agent.answers.open_stream(Arc::new(move |instruction| {
+        let heartbeats = self.scheduler.answers.open_stream(Arc::new(move |instruction| {
             handle.post(move |cluster, sim| cluster.send_instruction(host, &instruction, sim));
             true
         }));

@@ -11,6 +11,7 @@ use kiva_base::{
     RegionId, StoreId, Timestamp,
 };
 use kiva_control::answers::LeaderAnswers;
+use kiva_control::gc::GcPort;
 use kiva_control::member::{
     self, BootstrapMode, ClaimAnswer, EnrolError, Enrolled, Introduction, KnownLeader, MemberAgent,
     MemberBootstrap, MemberCalls, MemberClaim, MemberConfig, MemberError, MemberLogFacts,
@@ -29,6 +30,7 @@ use kiva_scheduler::state::{ClusterMeta, StateCommand};
 use kiva_scheduler::{ClusterSettings, Error, JoinRequest, Member, RegionHeartbeat, Store};
 
 use super::SimConfig;
+use super::lone_member::GC_INTERVAL;
 use super::message::StoreReply;
 use crate::sim::{Host, SimSpawner};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
@@ -114,6 +116,7 @@ pub(super) fn start_member(
     router: &Router,
     clock: Arc<dyn Clock>,
     config: &SimConfig,
+    gc: Option<Arc<dyn GcPort>>,
 ) -> MemberScheduler {
     let store = router.store();
     let member = MemberBootstrap::new(
@@ -129,9 +132,10 @@ pub(super) fn start_member(
         replica: router.clone(),
         machine: Arc::new(MachineMonitor::new(clock.clone())),
         pool: Arc::new(SlowPool(spawner.clone(), clock)),
-        gc: None,
+        gc,
     };
-    let options = MemberOptions { has_etcd: false, ..MemberOptions::default() };
+    let options =
+        MemberOptions { gc_interval: GC_INTERVAL, has_etcd: false, ..MemberOptions::default() };
     let scheduler = MemberScheduler::default();
     let agent = member::open(member, ident, ports, options);
     spawner.start("scheduler member", scheduler.clone().run_forever(agent));
@@ -144,15 +148,18 @@ pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
         ClusterMeta { cluster: CLUSTER, settings: ClusterSettings::default(), created_ms: 0 };
     let store = Store::new(RECORDED_STORE, "store:1".into());
     let first = StateCommand::Bootstrap { store, region: Box::new(region(1)) };
-    let member = |id: &StoreId| {
-        let host = Host::Store(*id);
-        let member = Member::founder(member_name(host), host.to_string(), host.to_string());
-        StateCommand::PutMember(Member { id: *id, ..member })
-    };
-    for command in
-        [StateCommand::CreateCluster(meta), first].into_iter().chain(members.iter().map(member))
-    {
+    for command in [StateCommand::CreateCluster(meta), first] {
         batch.append(&command.records());
+    }
+    member_records(members, batch);
+}
+
+/// Adds the records of these members to `batch`.
+pub(super) fn member_records(members: &[StoreId], batch: &mut WriteBatch) {
+    for &id in members {
+        let host = Host::Store(id);
+        let member = Member::founder(member_name(host), host.to_string(), host.to_string());
+        batch.append(&StateCommand::PutMember(Member { id, ..member }).records());
     }
 }
 

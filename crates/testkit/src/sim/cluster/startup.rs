@@ -57,6 +57,11 @@ impl SimCluster {
         machine.has_lost_power = false;
         machine.is_excluded = std::mem::take(&mut machine.will_be_excluded);
         machine.apply_crash();
+        if let Host::Scheduler(_) = host {
+            let id = machine.dir.id;
+            self.open_member_replica(host, id).expect("no disk of a member fails");
+            return;
+        }
         match self.open_log(host) {
             Ok(starting) if self.config.has_administrator => {
                 self.machine(host).is_starting = true;
@@ -89,6 +94,7 @@ impl SimCluster {
         let registration = Registration {
             store: Store::new(id, host.to_string()),
             lost_peers: LostPeers::below(lost_below),
+            cluster_version: self.scheduler.leader.cluster_version(),
             ..Registration::new(id, self.config.api)
         };
         Ok(StartingStore { ports, scheduler, registration, opened })
@@ -243,8 +249,13 @@ impl SimCluster {
         let mut process = StoreProcess::start(parts, machine, config, self.time.now());
         self.invariants.on_start(id, process.store.statuses());
         if config.hosts_scheduler {
-            process.scheduler =
-                scheduler_member::start_member(&spawner, &process.router, clock.clone(), config);
+            process.scheduler = scheduler_member::start_member(
+                &spawner,
+                &process.router,
+                clock.clone(),
+                config,
+                self.gc_port.clone(),
+            );
         }
         if let Some(etcd) = &mut process.etcd {
             etcd.start(&spawner, EtcdConnection { host, calls, clock: clock.clone() });

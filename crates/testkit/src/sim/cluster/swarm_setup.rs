@@ -54,6 +54,11 @@ pub(super) fn fault_profile(
         pauses: only_with(Pauses, all.pauses),
         partitions: only_with(Partitions, all.partitions),
         one_way_partitions: only_with(Partitions, all.one_way_partitions),
+        link_losses: only_with(LinkLosses, Some(FaultTiming::ms(500..5_000, 500..8_000))),
+        scheduler_outages: only_with(
+            SchedulerOutages,
+            Some(FaultTiming::ms(1_500..7_000, 0..5_000)),
+        ),
         poor_link_periods: only_with(PoorLinks, all.poor_link_periods),
         clock_jumps: only_with(WrongClocks, all.clock_jumps),
         drift_max: if features.has(WrongClocks) { all.drift_max } else { 0 },
@@ -75,7 +80,10 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.splits = features.has(Splits);
     config.merge_probability = with(Merges, 60);
     config.changes_members = features.has(Moves);
-    config.version_lifetime.take_if(|_| !features.has(Gc));
+    config.has_scheduler_group = features.has(Members);
+    config.is_upgrading = features.has(Upgrade);
+    // Below cluster version 6 a rollback can revive a key that a replica has collected.
+    config.version_lifetime.take_if(|_| !features.has(Gc) || features.has(Upgrade));
     config.disconnects = with(Disconnects, [1, 10, 30][rng.index(3)]);
     config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
     config.task_stalls = with(SlowThreads, 2);

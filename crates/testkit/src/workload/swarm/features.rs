@@ -56,6 +56,8 @@ pub enum SwarmFeature {
     StaleReads,
     /// Reads at and just before earlier commits.
     OldSnapshots,
+    /// Reads at timestamps from clocks that are ahead.
+    ReadsAhead,
     /// Imports.
     Imports,
     /// Range deletions.
@@ -70,12 +72,20 @@ pub enum SwarmFeature {
     Merges,
     /// Membership changes, also after lost disks.
     Moves,
+    /// Three members of the scheduler instead of one.
+    Members,
+    /// A cluster version that rises during the run.
+    Upgrade,
     /// Stops and restarts of stores.
     Crashes,
     /// Suspended stores.
     Pauses,
     /// Partitions, also in one direction.
     Partitions,
+    /// Losses of single links, also to the scheduler and to clients.
+    LinkLosses,
+    /// Restarts of the scheduler, and faults of its leader.
+    SchedulerOutages,
     /// Links that lose, delay and reorder messages.
     PoorLinks,
     /// Clocks that drift and jump.
@@ -102,14 +112,17 @@ impl SwarmFeatures {
     pub fn of_seed(seed: u64) -> Self {
         use SwarmFeature::*;
         let rng = SimRng::from_seed(seed);
+        let fault_percent = [10, 30, 45][rng.stream("fault share").index(3)];
         let is_on = |feature: &SwarmFeature| {
             let percent = match feature {
                 // Most faults need them.
                 Gets | Scans | Puts | Deletes | Gc => 80,
                 // They void the guarantees of the transactions beside them.
                 Imports | RangeDeletions => 30,
+                // They are slow, or keep garbage collection away.
+                Members | Upgrade => 20,
                 // Under most faults at once, few transactions would commit.
-                _ if *feature >= Crashes => 35,
+                _ if *feature >= Crashes => fault_percent,
                 _ => 60,
             };
             // Each has its own stream, so that a new one changes no other.

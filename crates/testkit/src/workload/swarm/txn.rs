@@ -11,7 +11,6 @@ use super::steps::{Attempt, CallError};
 use super::{Shared, SwarmClient, key};
 use crate::check::commit_log::Event;
 use crate::check::log_replay::{Answer, ObservedTxn};
-use crate::workload::RETRY_PAUSE;
 
 /// Attempts of a transaction that the client repeats.
 struct Attempts<'a> {
@@ -28,6 +27,8 @@ impl SwarmClient {
         while !shared.is_stopped() {
             if self.client.rng.index(4) == 0 {
                 self.only_read(&shared).await;
+            } else if self.sometimes(ReadsAhead, 15) {
+                self.client.read_ahead(&self.cluster, key(self.favourite)).await;
             } else if self.sometimes(Settles, 15) {
                 self.settle_any(&shared).await;
             } else if self.sometimes(LargeTxns, 10) {
@@ -42,10 +43,16 @@ impl SwarmClient {
             }
             self.pause(shared.features.pause_ms_max).await;
         }
+        self.commit_at_last().await;
+    }
+
+    /// Repeats a transaction on the first and the last key until it commits.
+    pub(super) async fn commit_at_last(&mut self) {
+        let shared = self.shared.clone();
         // A lock changes no value, which would hide a wrong one from the last reads.
-        let calls = [Call::Lock(key(0))];
+        let calls = [0, shared.features.keys - 1].map(|number| Call::Lock(key(number)));
         while !self.run_with_retries(&shared, &calls).await {
-            self.client.clock.sleep(RETRY_PAUSE).await;
+            self.pause(500).await;
         }
     }
 
