@@ -6,7 +6,6 @@
 //! | [`mod@linearizable`] | checks that each key is a linearizable register |
 //! | [`snapshot_isolation`] | checks snapshot isolation by timestamps |
 //! | [`dependency_graph`] | checks snapshot isolation of lists by observed dependencies alone |
-//! | [`replay`] | checks atomic operations by a replay in the order of commit timestamps |
 //! | [`commit_log`] | records the versions that a simulated cluster has applied |
 //! | [`log_replay`] | checks transactions of all kinds, bulk changes and feeds against that log |
 //! | `feed` | checks order, uniqueness and atomicity of a change feed |
@@ -24,7 +23,6 @@ pub mod feed;
 pub mod history;
 pub mod linearizable;
 pub mod log_replay;
-pub mod replay;
 pub mod snapshot_isolation;
 
 pub use history::{KvOp, ObservedReply, OpHistory, OpOutcome, PendingOp, RecordedOp, Value};

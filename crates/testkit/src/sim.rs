@@ -27,6 +27,7 @@ pub mod calls;
 pub mod clock;
 #[cfg(feature = "cluster")]
 pub mod cluster;
+pub mod coverage;
 pub mod executor;
 pub mod faults;
 pub mod host;

@@ -11,9 +11,7 @@
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
 //! | `rivals` | contend for the same keys without pauses | each commits in time, and only once |
-//! | `atomics` | add, take minima and maxima, settle | snapshots equal a replay of the commits |
 //! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |
-//! | `backup` | commit, import and delete ranges; back up, watch | restores and feeds match |
 //! | `tenants` | scan and delete whole keyspaces, beside another workload | each stays in its own |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
 //! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
@@ -32,10 +30,6 @@
 
 pub mod append;
 #[cfg(feature = "cluster")]
-pub mod atomics;
-#[cfg(feature = "cluster")]
-pub mod backup;
-#[cfg(feature = "cluster")]
 pub mod bank;
 #[cfg(feature = "cluster")]
 mod commit;
@@ -50,6 +44,8 @@ pub mod liveness;
 pub mod long_reads;
 #[cfg(feature = "cluster")]
 pub mod manual_large_txn;
+#[cfg(feature = "cluster")]
+pub mod official;
 #[cfg(feature = "cluster")]
 pub mod raw_snapshots;
 pub mod register;
@@ -120,6 +116,18 @@ pub trait KvClient: Send + Sync {
         None
     }
 
+    /// Returns a real client that shares nothing with that one.
+    #[cfg(feature = "cluster")]
+    fn another_txn_client(&self) -> Option<kiva_client::Client> {
+        None
+    }
+
+    /// Returns the connections for a model of an official client, likewise.
+    #[cfg(feature = "cluster")]
+    fn official_ports(&self) -> Option<Arc<dyn official::OfficialPorts>> {
+        None
+    }
+
     /// Lets the stores reach a location of backups.
     #[cfg(feature = "cluster")]
     fn mount(&self, _location: kiva_backup::BackupLocation) {}
@@ -134,9 +142,9 @@ pub trait KvClient: Send + Sync {
         Box::pin(std::future::ready(Err(OpError::Refused)))
     }
 
-    /// Imports or deletes keys of one region. Refused by clusters without transactions.
+    /// Changes keys past transactions. Refused by clusters without transactions.
     #[cfg(feature = "cluster")]
-    fn change_range(&self, _: backup::BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
+    fn change_range(&self, _: swarm::BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
         Box::pin(std::future::ready(Err(OpError::Refused)))
     }
 

@@ -7,8 +7,11 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kiva_api::commands::{COMMANDS, CommandInfo};
 use kiva_client::{ApiVersion, IsolationLevel};
-use kiva_testkit::sim::cluster::{Incident, SimConfig, WorkloadKind, simulate, simulate_clients};
+use kiva_testkit::sim::cluster::{
+    CommandPlace, Incident, SimConfig, WorkloadKind, simulate, simulate_clients,
+};
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
 use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
@@ -76,6 +79,15 @@ fn fault_count(runs: &[RunSummary], name: &str) -> u64 {
     runs.iter().filter_map(|run| run.faults.get(name)).sum()
 }
 
+/// Checks that the runs have sent all commands that have their place in this workload.
+fn assert_commands_sent(runs: &[RunSummary], kind: WorkloadKind) {
+    for CommandInfo { method, .. } in COMMANDS {
+        let is_sent = runs.iter().any(|run| run.coverage.commands.contains(method));
+        let is_due = CommandPlace::of(method) == Some(CommandPlace::SentBy(kind));
+        assert!(is_sent || !is_due, "no seed has sent {method}");
+    }
+}
+
 /// Under version 2 the neighbouring keyspaces are in use too.
 #[test]
 fn seeds_draw_every_api_version_that_serves_a_workload() {
@@ -111,6 +123,17 @@ fn all_features_together_equal_a_replay_of_their_commits() {
     for name in ["bulk", "fed"] {
         assert!(runs.len() < 10 || sum_of_verdicts(&runs, name) > 0, "no {name}");
     }
+    if runs.len() >= 100 {
+        assert_commands_sent(&runs, WorkloadKind::Swarm);
+    }
+}
+
+#[test]
+fn every_command_has_a_workload_or_a_reason() {
+    for CommandInfo { method, .. } in COMMANDS {
+        assert!(CommandPlace::of(method).is_some(), "add {method} to `CommandPlace::of`");
+    }
+    assert_commands_sent(&pass([0], WorkloadKind::Register), WorkloadKind::Register);
 }
 
 /// Covers INV-linearizable, INV-durable, INV-one-reply and INV-one-leader.
@@ -272,7 +295,7 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
 fn restores_and_feeds_include_imports_and_range_deletions() {
     let runs = pass(0..seeds().div_ceil(8), WorkloadKind::Backup);
     if runs.len() >= 3 {
-        for name in ["exact", "resets"] {
+        for name in ["restored", "resets"] {
             assert!(sum_of_verdicts(&runs, name) >= runs.len() as u64, "too few {name}");
         }
         assert!(sum_of_verdicts(&runs, "gaps") > 0);
@@ -373,7 +396,7 @@ fn a_slow_report_starves_if_it_only_backs_off() {
 fn atomic_operations_apply_exactly_once_in_the_order_of_their_commits() {
     let runs = pass(0..seeds().div_ceil(3), WorkloadKind::Atomics);
     assert!(sum_of_verdicts(&runs, "committed") > 20 * runs.len() as u64, "too few commits");
-    for name in ["confirmed", "revoked", "refused"] {
+    for name in ["confirmed", "revoked"] {
         assert!(runs.len() < 9 || sum_of_verdicts(&runs, name) > 0, "none is {name}");
     }
 }

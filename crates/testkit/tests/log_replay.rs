@@ -4,9 +4,9 @@ use kiva_base::{Key, Timestamp};
 use kiva_testkit::check::Value;
 use kiva_testkit::check::commit_log::{Change, CommitLog};
 use kiva_testkit::check::log_replay::{
-    Answer, Observations, ObservedBulkChange, ObservedFeed, ObservedTxn, Step, check,
+    Answer, Observations, ObservedBulkChange, ObservedFeed, ObservedFlashback, ObservedTxn, Step,
+    WriteOp, check,
 };
-use kiva_testkit::check::replay::WriteOp;
 
 /// Run on the keys `a` and `b`, in which `a` has become 100 at timestamp 2.
 struct Run {
@@ -185,8 +185,36 @@ fn a_feed_has_each_version_once() {
         run.observed.feeds.push(ObservedFeed {
             after: Timestamp(2),
             until: Timestamp(12),
+            end: run.log.event(),
             changes,
         });
         if count == 1 { run.assert_accepted() } else { run.assert_rejected("the feed from") }
     }
+}
+
+#[test]
+fn a_later_range_deletion_excuses_no_gap_of_a_feed() {
+    let mut run = Run::with_rival();
+    let end = run.log.event();
+    run.observed.feeds.push(ObservedFeed {
+        after: Timestamp(2),
+        until: Timestamp(12),
+        end,
+        changes: Vec::new(),
+    });
+    run.bulk(None, |run| run.log.add_deletion(&"a".into()), true);
+    run.assert_rejected("the feed from");
+    run.observed.feeds[0].end = run.log.event();
+    run.assert_accepted();
+}
+
+#[test]
+fn a_flashback_restores_the_values_of_its_version() {
+    let mut run = Run::with_rival();
+    let [version, start_ts, commit_ts] = [5, 20, 21].map(Timestamp);
+    let prepared = run.log.event();
+    run.observed.flashbacks.push(ObservedFlashback { version, start_ts, commit_ts, prepared });
+    run.assert_rejected("the flashback at");
+    run.version("a", 20, 21, "100");
+    run.assert_accepted();
 }

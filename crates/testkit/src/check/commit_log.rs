@@ -121,8 +121,18 @@ impl KeyLog {
 
     /// Returns the value at a timestamp, with the imports and range deletions up to an event.
     pub fn value_at(&self, ts: Timestamp, at: Event) -> Option<&Value> {
+        self.value_without(ts, at, |_| false)
+    }
+
+    /// Returns the same as [`Self::value_at`], as if some versions did not exist.
+    pub fn value_without(
+        &self,
+        ts: Timestamp,
+        at: Event,
+        is_hidden: impl Fn(&Version) -> bool,
+    ) -> Option<&Value> {
         // A lock stands for a transaction's version until that is applied; an import has none.
-        let exists = |it: &&Version| !it.is_import() || it.applied <= at;
+        let exists = |it: &&Version| (!it.is_import() || it.applied <= at) && !is_hidden(it);
         let visible = self.surviving(at).filter(exists).filter(|it| it.commit_ts <= ts);
         let values = visible.filter_map(|it| Some((it.commit_ts, it.value()?)));
         values.max_by_key(|(commit_ts, _)| *commit_ts)?.1

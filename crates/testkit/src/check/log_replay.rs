@@ -10,19 +10,23 @@
 //! | a read equals the log at its timestamp | stale, revived and hidden values |
 //! | a protected read equals the log just before the commit | lost updates, write skew |
 //! | a feed delivers the versions of the log, each once | gaps, repetitions |
+//! | a flashback leaves the values of its version | missed and wrong keys |
 //! | whatever begins after an acknowledgement is ordered after that commit | stale snapshots |
 //!
 //! Imports and range deletions bypass transactions. A read during one may see either state, and a
-//! transaction whose keys one changes meanwhile has no guarantees for its commit.
+//! transaction whose keys one changes meanwhile has no guarantees for its commit. A flashback may
+//! tear the transactions that run between its version and its end.
 
 mod txn;
+mod write_op;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kiva_base::{Key, Timestamp};
 
 pub use self::txn::{Answer, ObservedTxn, Step};
+pub use self::write_op::WriteOp;
 use super::Value;
 use super::commit_log::{Event, KeyLog, Version};
 use super::history::format_value;
@@ -35,6 +39,8 @@ pub struct Observations {
     pub txns: Vec<ObservedTxn>,
     /// Imports and range deletions.
     pub bulk_changes: Vec<ObservedBulkChange>,
+    /// Flashbacks of all keys.
+    pub flashbacks: Vec<ObservedFlashback>,
     /// Parts of feeds.
     pub feeds: Vec<ObservedFeed>,
 }
@@ -51,12 +57,26 @@ pub struct ObservedBulkChange {
     pub acknowledged: Option<Event>,
 }
 
+/// Flashback that has ended.
+pub struct ObservedFlashback {
+    /// Timestamp of the restored state.
+    pub version: Timestamp,
+    /// Start timestamp.
+    pub start_ts: Timestamp,
+    /// Commit timestamp.
+    pub commit_ts: Timestamp,
+    /// Moment at which all regions were prepared.
+    pub prepared: Event,
+}
+
 /// Changes that a feed of all keys has delivered between two resolved timestamps.
 pub struct ObservedFeed {
     /// The earlier timestamp.
     pub after: Timestamp,
     /// The later timestamp.
     pub until: Timestamp,
+    /// Moment at which it was delivered.
+    pub end: Event,
     /// Key, commit timestamp and new value of each change, in the order of delivery.
     pub changes: Vec<(Key, Timestamp, Option<Value>)>,
 }
@@ -64,15 +84,25 @@ pub struct ObservedFeed {
 /// Commit log, with what clients know of its imports and range deletions.
 struct Replay<'a> {
     keys: &'a BTreeMap<Key, KeyLog>,
+    flashbacks: &'a [ObservedFlashback],
     /// Versions by their start timestamp.
     versions: BTreeMap<Timestamp, Vec<(&'a Key, &'a Version)>>,
+    /// Moment of the first step of each transaction that writes, by its start timestamp.
+    first_steps: BTreeMap<Timestamp, Event>,
     /// Events of bulk changes, each with the moment from which on every read must see it.
     certain: BTreeMap<Event, Event>,
 }
 
 /// Checks a run. All locks of committed transactions must have been resolved.
 pub fn check(keys: &BTreeMap<Key, KeyLog>, observed: &Observations) -> Result<(), Anomaly> {
-    let mut replay = Replay { keys, versions: BTreeMap::new(), certain: BTreeMap::new() };
+    let writers = observed.txns.iter().filter(|txn| !txn.is_read_only());
+    let mut replay = Replay {
+        keys,
+        flashbacks: &observed.flashbacks,
+        versions: BTreeMap::new(),
+        first_steps: writers.map(|txn| (txn.start_ts, txn.steps[0].2)).collect(),
+        certain: BTreeMap::new(),
+    };
     for (key, log) in keys {
         for version in &log.versions {
             replay.versions.entry(version.start_ts).or_default().push((key, version));
@@ -85,6 +115,7 @@ pub fn check(keys: &BTreeMap<Key, KeyLog>, observed: &Observations) -> Result<()
     for txn in &observed.txns {
         replay.check_txn(txn).map_err(|violation| Anomaly(format!("{violation}\n{txn}")))?;
     }
+    observed.flashbacks.iter().try_for_each(|it| replay.check_flashback(it))?;
     observed.feeds.iter().try_for_each(|feed| replay.check_feed(feed))?;
     replay.check_real_time(&observed.txns)
 }
@@ -98,6 +129,9 @@ impl<'a> Replay<'a> {
         let mut unclaimed = self.versions.clone();
         for txn in observed.txns.iter().filter(|txn| !txn.is_read_only()) {
             unclaimed.remove(&txn.start_ts);
+        }
+        for flashback in self.flashbacks {
+            unclaimed.remove(&flashback.start_ts);
         }
         for change in &observed.bulk_changes {
             let Some((ts, value)) = &change.import else { continue };
@@ -156,23 +190,59 @@ impl<'a> Replay<'a> {
 
     /// Returns the values that a read at `ts` may find during this time.
     fn values_at(&self, key: &Key, ts: Timestamp, during: Range<Event>) -> Vec<Option<&'a Value>> {
-        let (certain, uncertain) = self.bulk_states(key, during);
+        let log = &self.keys[key];
+        // A repeated prewrite brings back a lock that a range deletion has removed.
+        let may_lack_lock = |version: &Version| {
+            let Some(&begin) = self.first_steps.get(&version.start_ts) else { return false };
+            version.applied > during.start
+                && log.deletions.iter().any(|at| (begin..version.applied).contains(at))
+        };
+        let (certain, uncertain) = self.bulk_states(key, during.clone());
         let states = std::iter::once(certain).chain(uncertain);
-        states.map(|state| self.keys[key].value_at(ts, state)).collect()
+        let values = |state| [log.value_at(ts, state), log.value_without(ts, state, may_lack_lock)];
+        let mut values = Vec::from_iter(states.flat_map(values));
+        values.dedup();
+        values
     }
 
-    /// A feed has no changes for keys that it resets, so those with bulk changes are left out.
+    fn check_flashback(&self, flashback: &ObservedFlashback) -> Result<(), Anomaly> {
+        let ObservedFlashback { version, commit_ts, prepared, .. } = *flashback;
+        for (key, log) in self.keys {
+            let [old, new] = [version, commit_ts].map(|ts| log.value_at(ts, prepared));
+            if old != new {
+                let [old, new] = [old, new].map(show);
+                let key = key.escaped();
+                return Err(Anomaly(format!(
+                    "the flashback at {commit_ts} leaves {key} = {new}, instead of {old}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A feed may miss imports, and versions that a range deletion has removed before it read them.
+    /// It resets these keys, which its copy has to show. A flashback replaces a commit that has
+    /// calculated the same timestamp.
     fn check_feed(&self, feed: &ObservedFeed) -> Result<(), Anomaly> {
-        let ObservedFeed { after, until, changes } = feed;
+        let ObservedFeed { after, until, end, changes } = feed;
         if !changes.is_sorted_by_key(|(_, commit_ts, _)| *commit_ts) {
             return Err(Anomaly(format!("the feed after {after} is out of order: {changes:?}")));
         }
-        for (key, log) in self.keys.iter().filter(|(_, log)| log.bulk_changes().next().is_none()) {
-            let due = log.versions.iter().filter(|it| *after < it.commit_ts);
-            let due = due.filter(|it| it.commit_ts <= *until);
-            let expected = Vec::from_iter(due.filter_map(|it| Some((it.commit_ts, it.value()?))));
+        for (key, log) in self.keys {
             let delivered = changes.iter().filter(|(it, ..)| it == key);
             let found = Vec::from_iter(delivered.map(|(_, ts, value)| (*ts, value.as_ref())));
+            let due = |it: &'a Version| {
+                let change = (it.commit_ts, it.value()?);
+                let is_removed = log.deletions.iter().any(|at| (it.applied..*end).contains(at));
+                let replaces = |by: &ObservedFlashback| {
+                    by.commit_ts == it.commit_ts && it.applied < by.prepared
+                };
+                let is_required =
+                    !it.is_import() && !is_removed && !self.flashbacks.iter().any(replaces);
+                let is_inside = *after < it.commit_ts && it.commit_ts <= *until;
+                (is_inside && (is_required || found.contains(&change))).then_some(change)
+            };
+            let expected = Vec::from_iter(BTreeSet::from_iter(log.versions.iter().filter_map(due)));
             if found != expected {
                 return Err(Anomaly(format!(
                     "the feed from {after} to {until} changes {} by {found:?}, but the commits \

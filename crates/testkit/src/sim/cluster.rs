@@ -20,6 +20,7 @@ mod administrator;
 mod bulk;
 mod client;
 mod client_ports;
+mod commands;
 mod commit_recorder;
 mod config;
 mod control_ports;
@@ -41,6 +42,7 @@ mod lone_member;
 mod machine;
 mod members;
 mod message;
+mod official_ports;
 mod placement_changes;
 mod process;
 mod random_placement;
@@ -62,6 +64,7 @@ use bytes::Bytes;
 use kiva_base::{Clock, IgnorePoison, Moment, RegionId, StoreId};
 use kiva_control::gc::GcPort;
 
+pub use self::commands::CommandPlace;
 pub use self::config::{Incident, SimConfig};
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
 pub use self::swarm_setup::simulate_swarm;
@@ -78,6 +81,7 @@ use self::random_placement::RandomPlacement;
 use self::scheduler::{REPLICAS, SimScheduler};
 use self::single_key_txn::SingleKeyTxnClient;
 use super::calls::{CallId, RpcCall, RpcCalls};
+use super::coverage::Coverage;
 use super::network::MessageCounts;
 use super::{
     DiskFault, Fault, Host, LinkConditions, LocalClock, Probability, SimContext, SimNetwork,
@@ -136,6 +140,7 @@ pub struct SimCluster {
     upload_dir: tempfile::TempDir,
     /// Faults beside those of the schedule, by name.
     counts: BTreeMap<&'static str, u64>,
+    coverage: Coverage,
 }
 
 /// Possible step of the cluster.
@@ -200,6 +205,7 @@ impl SimCluster {
             disconnects: BTreeMap::new(),
             upload_dir: tempfile::tempdir().expect("there is a folder for temporary files"),
             counts: BTreeMap::new(),
+            coverage: Coverage::default(),
             config,
         }
     }
@@ -751,6 +757,9 @@ impl SystemUnderTest for SimCluster {
     fn fault_counts(&self) -> Vec<(&'static str, u64)> {
         let networks = [self.raft_net.counts(), self.snapshot_net.counts(), self.rpc_net.counts()];
         let sum = |of: fn(&MessageCounts) -> u64| networks.iter().map(of).sum();
+        let processes = self.machines.iter().filter_map(Machine::running);
+        let collecting = processes.filter(|it| !it.router.gc_watermark().get().is_zero());
+        let changed = self.placement.records().filter(|it| it.region.epoch.conf_ver > 1);
         let counts = [
             ("lost messages", sum(|counts| counts.lost)),
             ("delayed messages", sum(|counts| counts.delayed)),
@@ -760,9 +769,15 @@ impl SystemUnderTest for SimCluster {
             ("elections", self.invariants.leader_count()),
             ("splits", self.placement.regions_created().saturating_sub(1)),
             ("merges", self.placement.merges()),
+            ("changed groups", changed.count() as u64),
+            ("collecting stores", collecting.count() as u64),
             ("injected crashes", self.crash_injector.crashes()),
         ];
         counts.into_iter().chain(self.counts.clone()).collect()
+    }
+
+    fn coverage(&self) -> Coverage {
+        self.coverage.clone()
     }
 
     fn describe(&self) -> String {

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use kiva_base::{Clock, Moment};
 
+use super::coverage::Coverage;
 use super::{EventTrace, Fault, FaultProfile, FaultSchedule, Host, SimExecutor, SimRng, SimTime};
 use crate::workload::liveness::Liveness;
 use crate::workload::{KvClient, Workload, WorkloadClient};
@@ -114,6 +115,11 @@ pub trait SystemUnderTest {
         Vec::new()
     }
 
+    /// Returns the commands that stores have received.
+    fn coverage(&self) -> Coverage {
+        Coverage::default()
+    }
+
     /// Describes the state of the cluster, for the report of a liveness failure.
     fn describe(&self) -> String;
 }
@@ -129,6 +135,8 @@ pub struct RunSummary {
     pub verdict: String,
     /// Number of faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
+    /// Commands and features that the run has used.
+    pub coverage: Coverage,
 }
 
 /// Reason why a run failed, as text. The trace shows the events that led to it.
@@ -206,7 +214,13 @@ pub fn run_workload(
         Some(round) => format!("all commit within {} ms, {verdict}", round.as_millis()),
         None => verdict,
     };
-    Ok(RunSummary { simulated: run.sim.time.now().elapsed(), steps: run.steps, verdict, faults })
+    Ok(RunSummary {
+        simulated: run.sim.time.now().elapsed(),
+        steps: run.steps,
+        verdict,
+        faults,
+        coverage: run.cluster.coverage(),
+    })
 }
 
 fn is_idle(run: &RunState<'_>) -> bool {

@@ -7,25 +7,33 @@
 //!
 //! | client | work |
 //! |---|---|
-//! | the first five | transactions of random steps, and late settles |
-//! | the sixth | imports and range deletions |
-//! | the seventh | a change feed |
+//! | 0 to 5 | transactions of random steps, and late settles; 1 and 2 may be official clients |
+//! | 6 | imports, range deletions and flashbacks |
+//! | 7 | a change feed |
+//! | 8, 9 | backups; restores |
 
+mod backup;
 mod bulk;
 mod features;
 mod feed;
+mod official;
 mod program;
+mod service;
 mod steps;
 mod txn;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kiva_backup::BackupLocation;
 use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
 use kiva_client::{Client, ReadFrom};
 
+use self::backup::BackupState;
+pub use self::bulk::BulkRequest;
 pub use self::features::{SwarmFeature, SwarmFeatures};
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
 use crate::check::Value;
@@ -33,8 +41,12 @@ use crate::check::commit_log::CommitLog;
 use crate::check::log_replay::{self, Answer, Observations, ObservedTxn};
 use crate::sim::{Probability, SimRng};
 
+/// Prefix of all keys.
+const PREFIX: &str = "swarm/";
+/// TTL of GC barriers. Simulated ones do not expire.
+const HOLD: Duration = Duration::from_secs(1);
 /// Number of clients that run transactions.
-const WRITERS: u64 = 5;
+const WRITERS: u64 = 6;
 /// Size of a value that is stored apart from its record.
 const LONG_VALUE_SIZE: usize = 600;
 
@@ -46,6 +58,7 @@ pub struct Swarm {
 struct Shared {
     features: SwarmFeatures,
     log: CommitLog,
+    backup_location: BackupLocation,
     state: Mutex<State>,
 }
 
@@ -53,6 +66,14 @@ struct Shared {
 struct State {
     is_stopped: bool,
     observed: Observations,
+    backups: BackupState,
+    /// Number of ranges that the feed has reset.
+    resets: u64,
+    /// Unknown outcomes that were settled as committed, and as rolled back.
+    confirmed: u64,
+    revoked: u64,
+    /// Features that clients have used on each key.
+    used: BTreeMap<Key, BTreeSet<SwarmFeature>>,
     failure: Option<String>,
 }
 
@@ -65,11 +86,14 @@ struct SwarmClient {
     favourite: usize,
     /// Its last commit timestamp, if that came from the scheduler and no transaction starts there.
     spare_ts: Option<Timestamp>,
+    /// Features of its current transaction, and its keys.
+    used: BTreeSet<SwarmFeature>,
+    used_keys: BTreeSet<Key>,
 }
 
 /// Returns the key with this number.
 pub(crate) fn key(number: usize) -> Key {
-    Key::from(format!("swarm/{number:02}"))
+    Key::from(format!("{PREFIX}{number:02}"))
 }
 
 fn key_range(numbers: &Range<usize>) -> KeyRange {
@@ -80,7 +104,15 @@ impl Swarm {
     /// Creates the workload.
     pub fn new(features: SwarmFeatures) -> Self {
         let log = CommitLog::new((0..features.keys).map(key));
-        Self { shared: Arc::new(Shared { features, log, state: Mutex::default() }) }
+        let backup_location = BackupLocation::in_memory();
+        Self {
+            shared: Arc::new(Shared { features, log, backup_location, state: Mutex::default() }),
+        }
+    }
+
+    /// Returns the features that clients have used on each key.
+    pub(crate) fn used_features(&self) -> Vec<BTreeSet<SwarmFeature>> {
+        self.shared.lock().used.values().cloned().collect()
     }
 }
 
@@ -90,16 +122,18 @@ impl Workload for Swarm {
     }
 
     fn clients(&self) -> u64 {
-        WRITERS + 2
+        WRITERS + 4
     }
 
     fn client(&self, client: WorkloadClient) -> ClientTask {
         let mut client = SwarmClient::new(client, &self.shared);
         Box::pin(async move {
-            match client.client.number {
-                0..WRITERS => client.run_txns().await,
-                WRITERS => client.change_ranges().await,
-                _ => client.follow_feed().await,
+            match client.client.number.checked_sub(WRITERS) {
+                None => client.run_txns().await,
+                Some(0) => client.change_ranges().await,
+                Some(1) => client.follow_feed().await,
+                Some(2) => client.run_backups().await,
+                Some(_) => client.run_restores().await,
             }
         })
     }
@@ -130,8 +164,13 @@ impl Workload for Swarm {
     }
 
     fn verify(&self, client: WorkloadClient) -> ClientTask {
-        let client = SwarmClient::new(client, &self.shared);
+        let mut client = SwarmClient::new(client, &self.shared);
         Box::pin(async move {
+            if client.has(SwarmFeature::Backups)
+                && let Err(error) = client.restore_at_last().await
+            {
+                client.shared.fail(format!("the last restores fail: {error}"));
+            }
             let replicas = [ReadFrom::Leader, ReadFrom::AnyReplica, ReadFrom::StaleReplica];
             for read_from in replicas.repeat(2) {
                 while client.read_all(read_from).await.is_err() {
@@ -142,7 +181,8 @@ impl Workload for Swarm {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        let State { observed, failure, .. } = &*self.shared.lock();
+        let State { observed, backups, resets, confirmed, revoked, failure, .. } =
+            &*self.shared.lock();
         if let Some(failure) = failure {
             return Err(failure.clone().into());
         }
@@ -150,11 +190,14 @@ impl Workload for Swarm {
         let count = |is: fn(&ObservedTxn) -> bool| observed.txns.iter().filter(|it| is(it)).count();
         let changed = observed.bulk_changes.iter().filter(|it| it.acknowledged.is_some()).count();
         Ok(format!(
-            "replayed: {} committed, {} failed, {} read, {changed} bulk, {} fed; {}",
+            "replayed: {} committed, {} failed, {confirmed} confirmed, {revoked} revoked, {} read, \
+             {changed} bulk, {} fed, {resets} resets, {} restored, {} gaps; {}",
             count(|txn| txn.acknowledged.is_some() && !txn.is_read_only()),
             count(|txn| txn.answers.contains(&Answer::Failed) && !txn.is_read_only()),
             count(|txn| txn.is_read_only() && !txn.steps.is_empty()),
             observed.feeds.iter().map(|feed| feed.changes.len()).sum::<usize>(),
+            backups.exact,
+            backups.gaps,
             self.shared.features
         ))
     }
@@ -171,6 +214,21 @@ impl Shared {
 
     fn fail(&self, failure: String) {
         self.lock().failure.get_or_insert(failure);
+    }
+
+    fn keys(&self) -> Vec<Key> {
+        (0..self.features.keys).map(key).collect()
+    }
+
+    /// Records the use of features on keys.
+    fn note<'k>(
+        &self,
+        features: impl IntoIterator<Item = SwarmFeature> + Clone,
+        keys: impl IntoIterator<Item = &'k Key>,
+    ) {
+        for key in keys {
+            self.lock().used.entry(key.clone()).or_default().extend(features.clone());
+        }
     }
 
     /// Draws a number that no other write has, however much is added to either.
@@ -195,7 +253,15 @@ impl Shared {
 impl SwarmClient {
     fn new(client: WorkloadClient, shared: &Arc<Shared>) -> Self {
         let cluster = client.kv.txn_client().expect("the cluster supports transactions");
-        Self { client, cluster, shared: shared.clone(), favourite: 0, spare_ts: None }
+        Self {
+            client,
+            cluster,
+            shared: shared.clone(),
+            favourite: 0,
+            spare_ts: None,
+            used: BTreeSet::new(),
+            used_keys: BTreeSet::new(),
+        }
     }
 
     fn has(&self, feature: SwarmFeature) -> bool {
@@ -204,11 +270,17 @@ impl SwarmClient {
 
     /// Returns true in this share of the calls, if the feature is on.
     fn sometimes(&mut self, feature: SwarmFeature, percent: u32) -> bool {
-        self.has(feature) && self.client.rng.happens(Probability::percent(percent))
+        let is_used = self.has(feature) && self.client.rng.happens(Probability::percent(percent));
+        self.used.extend(is_used.then_some(feature));
+        is_used
+    }
+
+    fn draw_time(&mut self, ms_max: u64) -> Duration {
+        self.client.rng.duration(&(Duration::ZERO..Duration::from_millis(ms_max)))
     }
 
     async fn pause(&mut self, ms_max: u64) {
-        let time = self.client.rng.duration(&(Duration::ZERO..Duration::from_millis(ms_max)));
+        let time = self.draw_time(ms_max);
         self.client.clock.sleep(time).await;
     }
 }

@@ -8,6 +8,7 @@
 //! replication, on faulty disks, clocks and networks: see `kiva_testkit::sim::cluster`.
 #![expect(clippy::print_stdout, reason = "a program talks to its user")]
 
+mod coverage;
 mod options;
 mod runtime;
 
@@ -16,8 +17,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_swarm};
+use kiva_testkit::sim::coverage::Coverage;
 use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
-use kiva_testkit::workload::swarm::SwarmFeatures;
 use options::Options;
 
 #[global_allocator]
@@ -79,6 +80,9 @@ fn main() -> ExitCode {
         failed += 1;
     }
     println!("{totals}");
+    if options.coverage {
+        coverage::print(&totals.coverage);
+    }
     if failed > 0 {
         println!("{failed} more seeds FAILED");
         return ExitCode::FAILURE;
@@ -112,12 +116,10 @@ fn simulate_seed(
             bug.plant(config);
         }
     };
-    if workload != WorkloadKind::Swarm {
+    let Some(features) = workload.swarm_features(seed) else {
         return simulate(seed, workload, fault_time, trace, adjust);
-    }
-    let mut features = SwarmFeatures::of_seed(seed);
-    features.enabled.extend(&options.with);
-    features.enabled.retain(|feature| !options.without.contains(feature));
+    };
+    let features = features.with(&options.with).without(&options.without);
     simulate_swarm(seed, &features, fault_time, trace, adjust)
 }
 
@@ -133,11 +135,13 @@ struct RunTotals {
     steps: u64,
     simulated: Duration,
     cpu_time: Duration,
+    coverage: Coverage,
 }
 
 impl RunTotals {
     fn add(&mut self, summary: &RunSummary, cpu_time: Duration) {
         self.seeds += 1;
+        self.coverage.extend(&summary.coverage);
         self.steps += summary.steps;
         self.simulated += summary.simulated;
         self.cpu_time += cpu_time;

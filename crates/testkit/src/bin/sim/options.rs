@@ -12,10 +12,11 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
     /// Number of seeds.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, default_value_if("coverage", "true", "100"))]
     pub(crate) seeds: u64,
     /// Workloads, which take turns.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = WorkloadKind::ALL)]
+    #[arg(default_value_if("coverage", "true", "swarm"))]
     pub(crate) workload: Vec<WorkloadKind>,
     /// Features that every seed of `swarm` has.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
@@ -42,6 +43,10 @@ pub(crate) struct Options {
     /// Continue after a failure, and print its command instead of its trace.
     #[arg(long)]
     pub(crate) keep_going: bool,
+    /// List the pairs of features that never met on one key, and the commands that were never sent.
+    /// By default it runs 100 seeds of `swarm`.
+    #[arg(long)]
+    pub(crate) coverage: bool,
     /// Seeded bug.
     #[arg(long, value_parser = parse_bug)]
     pub(crate) flaw: Option<&'static dyn SeededBug>,

@@ -5,10 +5,9 @@ use std::fmt;
 
 use kiva_base::{Key, Timestamp};
 
-use super::{Replay, show};
+use super::{ObservedFlashback, Replay, WriteOp, show};
 use crate::check::Value;
 use crate::check::commit_log::{Event, Version};
-use crate::check::replay::WriteOp;
 
 /// Attempt of a transaction, as its client observed it.
 #[derive(Clone, Debug, Default)]
@@ -181,16 +180,18 @@ impl Replay<'_> {
     pub(super) fn check_txn(&self, txn: &ObservedTxn) -> Result<(), String> {
         let versions = self.versions_of(txn.start_ts);
         let last_applied = versions.iter().map(|(_, it)| it.applied).max().unwrap_or(Event::MAX);
-        let is_changed = |key, end| !self.bulk_states(key, txn.begin..end).1.is_empty();
-        let is_disturbed = txn.steps.iter().any(|(key, ..)| is_changed(key, last_applied));
-        let commit_ts = self.commit_ts(txn).filter(|_| !is_disturbed);
+        let is_changed = |key| !self.bulk_states(key, txn.begin..last_applied).1.is_empty();
+        // A calculated commit timestamp may lie at or above a flashback that follows it.
+        let is_undercut = |it: &ObservedFlashback| {
+            last_applied < it.prepared && self.commit_ts(txn) >= Some(it.commit_ts)
+        };
+        let is_disturbed = txn.steps.iter().any(|(key, ..)| is_changed(key))
+            || self.flashbacks.iter().any(is_undercut);
+        let is_whole = self.check_atomicity(txn).and(self.check_answers(txn));
+        let commit_ts = self.commit_ts(txn).filter(|_| !is_disturbed && is_whole.is_ok());
         self.check_reads(txn, !txn.is_large || commit_ts.is_some())?;
-        // The record of the primary may be removed at any time before the others are committed.
-        let mut locked = txn.steps.iter().filter(|(_, step, _)| !matches!(step, Step::Read(_)));
-        if let Err(violation) = self.check_atomicity(txn).and(self.check_answers(txn))
-            && !locked.any(|(key, ..)| is_changed(key, Event::MAX))
-        {
-            return Err(violation);
+        if !self.may_be_torn(txn) {
+            is_whole?;
         }
         let Some(commit_ts) = commit_ts else { return Ok(()) };
         for (key, used) in txn.uses() {
@@ -198,6 +199,18 @@ impl Replay<'_> {
                 .map_err(|violation| format!("the commit at {commit_ts} {violation}"))?;
         }
         Ok(())
+    }
+
+    /// Returns true if a lock or a record of the transaction may have been removed. That of the
+    /// primary is needed until all others are committed, which can take any time.
+    fn may_be_torn(&self, txn: &ObservedTxn) -> bool {
+        let mut locked = txn.steps.iter().filter(|(_, step, _)| !matches!(step, Step::Read(_)));
+        let commit_ts = self.commit_ts(txn).unwrap_or(Timestamp::MAX);
+        locked.any(|(key, _, at)| self.keys[key].deletions.last() > Some(at))
+            || self
+                .flashbacks
+                .iter()
+                .any(|it| txn.start_ts < it.commit_ts && it.version < commit_ts)
     }
 
     fn check_reads(&self, txn: &ObservedTxn, has_own_writes: bool) -> Result<(), String> {

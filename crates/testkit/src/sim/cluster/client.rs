@@ -20,18 +20,19 @@ use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::process::StoreServices;
 use super::scheduler_member::MemberScheduler;
-use super::{bulk, client_ports, keys, large_txn};
+use super::{bulk, client_ports, keys, large_txn, official_ports};
 use crate::check::Value;
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
 use crate::store_service::request_version;
-use crate::workload::backup::BulkRequest;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
+use crate::workload::official::OfficialPorts;
 use crate::workload::scheduler::{self, SchedulerReply};
+use crate::workload::swarm::BulkRequest;
 use crate::workload::{CasResult, KvClient, OpError, manual_large_txn};
 
 /// Timeout of one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of attempts for a request that was refused.
 const ATTEMPTS_MAX: usize = 20;
 /// Backoff after a refusal without a leader hint.
@@ -108,21 +109,15 @@ impl SimClient {
         keys::wire(self.ports.api, KeyMode::Raw, key)
     }
 
-    /// Sends an import or a range deletion whose keys have their keyspace.
-    async fn send_bulk(&self, request: BulkRequest) -> Result<(), OpError> {
-        let bounds = match &request {
-            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
-            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
-        };
-        self.request(RequestBody::Bulk(bounds.map(Key::encode), Box::new(request))).await.map(drop)
-    }
-
     pub(super) async fn request(&self, body: RequestBody) -> Result<StoreReply, OpError> {
         self.request_region(body).await.map(|(reply, _)| reply)
     }
 
     /// Sends a request, and returns the reply with the region that served it.
-    async fn request_region(&self, body: RequestBody) -> Result<(StoreReply, Region), OpError> {
+    pub(super) async fn request_region(
+        &self,
+        body: RequestBody,
+    ) -> Result<(StoreReply, Region), OpError> {
         let is_read = body.is_read();
         let is_idempotent = body.is_idempotent();
         let mut number = self.next_request_number();
@@ -262,6 +257,14 @@ impl KvClient for SimClient {
         Some(self.txn_client.clone())
     }
 
+    fn another_txn_client(&self) -> Option<Client> {
+        Some(self.ports.clone().connect())
+    }
+
+    fn official_ports(&self) -> Option<Arc<dyn OfficialPorts>> {
+        Some(Arc::new(self.ports.clone()))
+    }
+
     fn mount(&self, location: kiva_backup::BackupLocation) {
         self.ports.handle.post(|cluster, _| cluster.backup_location = Some(location));
     }
@@ -280,6 +283,11 @@ impl KvClient for SimClient {
                 BulkRequest::Import(ts, keys.iter().map(wire).collect(), value)
             }
             BulkRequest::Delete(keys) => BulkRequest::Delete(wire(&keys.start)..wire(&keys.end)),
+            BulkRequest::Destroy(keys) => BulkRequest::Destroy(wire(&keys.start)..wire(&keys.end)),
+            BulkRequest::Flashback(it, commit_ts) => {
+                let [start, end] = [&it.start, &it.end].map(wire);
+                BulkRequest::Flashback(kiva_kv::Flashback { start, end, ..it }, commit_ts)
+            }
         }))
     }
 
@@ -353,6 +361,10 @@ pub(super) async fn serve(
             let order = Order::Forward;
             let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
+        }
+        RequestBody::Official(dialect, request) => {
+            let reply = official_ports::execute(executor, dialect, target, *request).await;
+            Ok(StoreReply::Official(Box::new(reply)))
         }
         RequestBody::Bulk(_, request) => bulk::execute(*request, services, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,

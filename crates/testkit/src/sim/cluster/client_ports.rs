@@ -13,7 +13,9 @@ use kiva_api::store::{
     SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, IgnorePoison, Key, KeyRange, RangeSet, RegionId, StoreId, Timestamp};
+use kiva_base::{
+    Clock, IgnorePoison, Key, KeyError, KeyRange, RangeSet, RegionId, StoreId, Timestamp,
+};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
     Spawn, StoreInfo, StorePort, StoreStatus,
@@ -139,8 +141,16 @@ impl SimPorts {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreReply, CallError>> {
+        self.call_host(Host::Store(store.id), request, timeout)
+    }
+
+    pub(super) fn call_host(
+        &self,
+        store: Host,
+        request: StoreRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<StoreReply, CallError>> {
         let ports = self.clone();
-        let store = Host::Store(store.id);
         let (call, answer) = self.calls.call_with_id(self.host, store, request);
         Box::pin(async move {
             match with_timeout(&ports.clock, timeout, ports.await_reply(store, call, answer)).await
@@ -394,6 +404,10 @@ pub(super) async fn execute_command(
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;
     let reply = execute(executor, &request.target, &context.resolved_locks, command.clone()).await;
+    // The client only logs this, and waits for the lock.
+    if let Ok(KvReply::ResolveLocks(Err(error @ KeyError::CommitTsExpired { .. }))) = &reply {
+        panic!("a lock refuses the commit of its transaction: {error}");
+    }
     Some(StoreReply::ClientCommand(Box::new(reply.map_err(call_error))))
 }
 

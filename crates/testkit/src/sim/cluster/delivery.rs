@@ -83,13 +83,16 @@ impl SimCluster {
         client: Host,
         host: Host,
         call: CallId,
-        request: StoreRequest,
+        mut request: StoreRequest,
         sim: &mut SimContext,
     ) {
         self.trace(sim, host, format_args!("receives a request of {client}: {:?}", request.body));
+        self.coverage.commands.extend(request.body.method());
         let is_command = matches!(
             request.body,
             RequestBody::ClientCommand(_)
+                | RequestBody::Official(..)
+                | RequestBody::Bulk(..)
                 | RequestBody::Serializable(_)
                 | RequestBody::Extension(_)
                 | RequestBody::ScanChanges(_)
@@ -113,6 +116,13 @@ impl SimCluster {
             }
             return;
         };
+        // Kiva's client tells a store how long it waits.
+        if let RequestBody::ClientCommand(_)
+        | RequestBody::Serializable(_)
+        | RequestBody::Extension(_) = request.body
+        {
+            request.target.deadline = Some(machine.clock.now() + kiva_client::limits::CALL_TIMEOUT);
+        }
         let services = process.services.clone();
         let scheduler = process.scheduler.clone();
         let etcd = process.etcd.clone();

@@ -8,9 +8,10 @@ use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
 use crate::check::Value;
 use crate::sim::calls::CallId;
-use crate::workload::backup::BulkRequest;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
+use crate::workload::official::{Dialect, StoreError};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
+use crate::workload::swarm::BulkRequest;
 use crate::workload::{CasResult, manual_large_txn};
 
 /// Packet of a snapshot stream. Every snapshot has its own stream id, which is never reused.
@@ -86,6 +87,8 @@ pub(super) enum RequestBody {
     BackupTask(OpaqueBytes),
     /// Step of a raw snapshot of the real client.
     RawSnapshot(Box<RawSnapshotCall>),
+    /// Command of an official client.
+    Official(Dialect, Box<kiva_client::rpc::KvRequest>),
     /// Request to the scheduler.
     Scheduler(SchedulerCall),
     /// Request to a member of etcd's group.
@@ -105,6 +108,7 @@ impl RequestBody {
             | Self::Scan { start: key, .. } => api.stored(KeyMode::Raw, key),
             Self::LargeTxn(key, _) | Self::Bulk([key, _], _) => key.clone(),
             Self::ClientCommand(_)
+            | Self::Official(..)
             | Self::Scheduler(_)
             | Self::IsRunning(_)
             | Self::Etcd(_)
@@ -158,6 +162,7 @@ pub(super) enum StoreReply {
     BackupTask(OpaqueBytes),
     QuietRanges(Box<Result<kiva_base::RangeSet, kiva_client::rpc::CallError>>),
     RawSnapshot(Box<Result<RawSnapshotReply, kiva_client::rpc::CallError>>),
+    Official(Box<Result<kiva_client::rpc::KvReply, StoreError>>),
     Scheduler(SchedulerReply),
     Etcd(Box<kiva_etcd::EtcdResult<EtcdReply>>),
     /// Rejected, with the presumed leader.

@@ -10,20 +10,19 @@ use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
-use super::{Incident, SimCluster, SimConfig, keys, simulate_swarm, swarm_setup};
+use super::{Incident, SimCluster, SimConfig, keys, simulate_swarm};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
     SimContext, SimRng, StopMode, SystemUnderTest,
 };
-use crate::workload::atomics::{self, Atomics, Mix};
 use crate::workload::bank::account;
 use crate::workload::follow::FollowWorkload;
 use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
 use crate::workload::rivals::{self, Contention, Retries, Rivals};
-use crate::workload::swarm::{Swarm, SwarmFeatures};
+use crate::workload::swarm::SwarmFeatures;
 use crate::workload::tenants::WithTenants;
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
@@ -62,7 +61,7 @@ pub enum WorkloadKind {
     LargeBank,
     /// Bank transfers, and consumers of their change feed.
     Feed,
-    /// Backups, their log, restores and a feed, with imports and range deletions.
+    /// Preset of `swarm`: backups, restores and a feed, with imports and range deletions.
     Backup,
     /// Sequences of raw keys, and snapshots of them, with splits and merges.
     RawSnapshots,
@@ -74,7 +73,7 @@ pub enum WorkloadKind {
     Serializable,
     /// Transactions that contend without pauses; after the faults every client must commit.
     Rivals,
-    /// Atomic operations beside reads and overwrites of their keys, with settled outcomes.
+    /// Preset of `swarm`: atomic operations on two keys, with settled outcomes.
     Atomics,
     /// Lists, with splits, placed by the real scheduler.
     #[value(name = "place", alias = "placement")]
@@ -142,10 +141,20 @@ impl WorkloadKind {
         order[(seed % count) as usize]
     }
 
-    /// Creates the clients.
+    /// Returns the features of `swarm`, or of one of its presets.
+    pub fn swarm_features(self, seed: u64) -> Option<SwarmFeatures> {
+        match self {
+            Self::Swarm => Some(SwarmFeatures::of_seed(seed)),
+            Self::Atomics => Some(SwarmFeatures::atomics(seed)),
+            Self::Backup => Some(SwarmFeatures::backup(seed)),
+            _ => None,
+        }
+    }
+
+    /// Creates the clients of any other workload.
     pub fn workload(self, seed: u64) -> Box<dyn Workload> {
         match self {
-            Self::Swarm => Box::new(Swarm::new(SwarmFeatures::of_seed(seed))),
+            Self::Swarm | Self::Atomics | Self::Backup => panic!("use `simulate_swarm`"),
             Self::Register | Self::Membership => {
                 Box::new(Register::new(workload::register::Options::default()))
             }
@@ -166,7 +175,6 @@ impl WorkloadKind {
                     workload::bank::Options { clients: 5, consumers: 3, ..Default::default() };
                 Box::new(Bank::new(options))
             }
-            Self::Backup => Box::new(workload::backup::BackupWorkload::default()),
             Self::RawSnapshots => Box::new(RawSnapshotWorkload::default()),
             // The operator is the only client.
             Self::Members => Box::new(Register::new(workload::register::Options {
@@ -178,7 +186,6 @@ impl WorkloadKind {
             Self::Lists => Box::new(Lists::default()),
             Self::Serializable => Box::new(Lists::serializable(IsolationLevel::Serializable)),
             Self::Rivals => Box::new(Rivals::new(Contention::of_seed(seed), Retries::Run)),
-            Self::Atomics => Box::new(Atomics::new(Mix::of_seed(seed))),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
             Self::Follow => Box::new(FollowWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
@@ -223,13 +230,7 @@ impl WorkloadKind {
             profile.disk_fault_kinds.extend(more);
         }
         match self {
-            Self::Swarm => {
-                return swarm_setup::fault_profile(
-                    seed,
-                    &SwarmFeatures::of_seed(seed),
-                    fault_duration,
-                );
-            }
+            Self::Swarm | Self::Atomics | Self::Backup => panic!("use `simulate_swarm`"),
             Self::Register | Self::Append => {}
             Self::Operations | Self::Members if is_calm(seed) => {
                 return FaultProfile::none(fault_duration);
@@ -250,13 +251,11 @@ impl WorkloadKind {
             | Self::Bank
             | Self::LargeBank
             | Self::Feed
-            | Self::Backup
             | Self::RawSnapshots
             | Self::LongReads
             | Self::Lists
             | Self::Serializable
-            | Self::Rivals
-            | Self::Atomics => {
+            | Self::Rivals => {
                 // Wrong clocks would outvote the scheduler's, and change the speed of timestamps.
                 profile.clock_jumps.take_if(|_| self == Self::LongReads);
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
@@ -296,8 +295,8 @@ pub fn simulate(
     trace: &EventTrace,
     adjust: impl FnOnce(&mut SimConfig),
 ) -> Result<RunSummary, RunFailure> {
-    if kind == WorkloadKind::Swarm {
-        return simulate_swarm(seed, &SwarmFeatures::of_seed(seed), fault_duration, trace, adjust);
+    if let Some(features) = kind.swarm_features(seed) {
+        return simulate_swarm(seed, &features, fault_duration, trace, adjust);
     }
     let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
     let workload = followed.clone().map_or_else(|| kind.workload(seed), |it| Box::new(it));
@@ -347,14 +346,10 @@ pub fn simulate_clients(
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
         }
-        if matches!(kind, WorkloadKind::Rivals | WorkloadKind::Atomics) {
-            let starts: &[&'static str] = match kind {
-                WorkloadKind::Rivals => &rivals::REGION_STARTS,
-                _ => &atomics::REGION_STARTS,
-            };
+        if kind == WorkloadKind::Rivals {
             let boundary =
                 |start: &&'static str| keys::stored(api, KeyMode::Txn, &Key::from(*start));
-            config.split_keys = starts.iter().map(boundary).collect();
+            config.split_keys = rivals::REGION_STARTS.iter().map(boundary).collect();
             config.options.region_bounds = Options::new(0).region_bounds;
             // A commit can be settled only above the safe point. No lifetime is long enough for
             // that, because clocks jump by up to an hour.
@@ -370,7 +365,6 @@ pub fn simulate_clients(
             config.merge_probability = Probability::percent(80);
             config.recent_commits_size_max = [1_000, 1 << 20][sim.rng.stream("feed").index(2)];
         }
-        config.loses_range_journal = kind == WorkloadKind::Backup && !seed.is_multiple_of(2);
         if kind == WorkloadKind::RawSnapshots {
             config.changes_members = true;
             config.spares_majority = true;
@@ -411,7 +405,7 @@ pub fn simulate_clients(
             Box::new(SimCluster::new(&mut sim, config))
         };
         let expiry = match kind {
-            WorkloadKind::Swarm | WorkloadKind::Backup => 3 * RangeChange::LEASE,
+            WorkloadKind::Swarm => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
             WorkloadKind::LongReads => 2 * long_reads::SNAPSHOT_LIFETIME,
             WorkloadKind::Operations | WorkloadKind::Members if !is_brief => INCIDENT_TIME_MAX,

@@ -11,7 +11,7 @@ use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
     SimRng, StopMode,
 };
-use crate::workload::swarm::SwarmFeature::*;
+use crate::workload::swarm::SwarmFeature::{self, *};
 use crate::workload::swarm::{self, Swarm, SwarmFeatures};
 
 /// Runs a seed of `swarm` with these features.
@@ -28,15 +28,44 @@ pub fn simulate_swarm(
         configure(config, seed, features);
         adjust(config);
     });
-    run.map_err(|failure| RunFailure(format!("{failure}\n{features}")))
+    let mut run = run.map_err(|failure| RunFailure(format!("{failure}\n{features}")))?;
+    let everywhere = features.enabled.iter().filter(|it| has_happened(**it, &run));
+    let everywhere = Vec::from_iter(everywhere);
+    for used in workload.used_features() {
+        let features = used.iter().chain(everywhere.iter().copied());
+        run.coverage.add_meeting(features.map(ToString::to_string).collect());
+    }
+    Ok(run)
+}
+
+/// Returns true for a fault or a background job that the run has had. It counts for all keys.
+fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
+    let events: &[&str] = match feature {
+        LongValues => return true,
+        Disconnects => &["disconnected clients"],
+        Gc => &["collecting stores"],
+        Splits => &["splits"],
+        Merges => &["merges"],
+        Moves => &["changed groups"],
+        Members => &["scheduler elections"],
+        Upgrade => &["upgrades"],
+        Crashes => &["shutdowns", "kills", "power losses", "injected crashes"],
+        Pauses => &["pauses"],
+        Partitions => &["partitions", "one-way partitions"],
+        LinkLosses => &["lost links"],
+        SchedulerOutages => &["scheduler outages"],
+        JournalLosses => &["journal losses"],
+        PoorLinks => &["periods of degraded links"],
+        WrongClocks => &["clock jumps"],
+        DiskFaults => &["slow disks", "stalled disks", "failed syncs", "full disks"],
+        SlowThreads => &["stalled tasks", "delayed requests"],
+        _ => &[],
+    };
+    events.iter().any(|event| run.faults.contains_key(event))
 }
 
 /// Returns the faults that are on.
-pub(super) fn fault_profile(
-    seed: u64,
-    features: &SwarmFeatures,
-    duration: Duration,
-) -> FaultProfile {
+fn fault_profile(seed: u64, features: &SwarmFeatures, duration: Duration) -> FaultProfile {
     let mut rng = SimRng::from_seed(seed).stream("swarm faults");
     let mut all = FaultProfile::everything(duration);
     let links = [LinkConditions::POOR, LinkConditions::LOSSY, LinkConditions::LONG_DELAYS];
@@ -78,9 +107,11 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     // Only placement changes split regions: versions alone would soon give each key its own.
     config.options.region_bounds = Options::new(0).region_bounds;
     config.splits = features.has(Splits);
+    config.is_overloaded &= features.has(DiskFaults);
     config.merge_probability = with(Merges, 60);
     config.changes_members = features.has(Moves);
     config.has_scheduler_group = features.has(Members);
+    config.loses_range_journal = features.has(JournalLosses) && !features.has(Members);
     config.is_upgrading = features.has(Upgrade);
     // Below cluster version 6 a rollback can revive a key that a replica has collected.
     config.version_lifetime.take_if(|_| !features.has(Gc) || features.has(Upgrade));

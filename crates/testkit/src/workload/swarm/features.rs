@@ -42,6 +42,12 @@ pub enum SwarmFeature {
     Retries,
     /// Large transactions, which flush each write.
     LargeTxns,
+    /// A model of `client-go`.
+    GoClient,
+    /// A model of Rust's `tikv-client`.
+    RustClient,
+    /// Commits as the transaction service runs them, each on two servers.
+    RepeatedCommits,
     /// Settles of unknown outcomes, and of earlier transactions.
     Settles,
     /// Transactions that start at the timestamp of a commit, as happens under load.
@@ -62,8 +68,14 @@ pub enum SwarmFeature {
     Imports,
     /// Range deletions.
     RangeDeletions,
+    /// Flashbacks of all keys.
+    Flashbacks,
+    /// `UnsafeDestroyRange` between two keys. It bypasses Raft, and must not cover keys in use.
+    DestroyedRanges,
     /// A change feed.
     Feed,
+    /// Backups with their log, and restores of random moments.
+    Backups,
     /// Garbage collection, at a different pace on each store.
     Gc,
     /// Splits.
@@ -86,6 +98,8 @@ pub enum SwarmFeature {
     LinkLosses,
     /// Restarts of the scheduler, and faults of its leader.
     SchedulerOutages,
+    /// Losses of a lone scheduler's range journal, as in a recovery.
+    JournalLosses,
     /// Links that lose, delay and reorder messages.
     PoorLinks,
     /// Clocks that drift and jump.
@@ -118,9 +132,10 @@ impl SwarmFeatures {
                 // Most faults need them.
                 Gets | Scans | Puts | Deletes | Gc => 80,
                 // They void the guarantees of the transactions beside them.
-                Imports | RangeDeletions => 30,
+                Imports | RangeDeletions | DestroyedRanges => 30,
+                Flashbacks => 15,
                 // They are slow, or keep garbage collection away.
-                Members | Upgrade => 20,
+                Members | Upgrade | Backups | JournalLosses => 20,
                 // Under most faults at once, few transactions would commit.
                 _ if *feature >= Crashes => fault_percent,
                 _ => 60,
@@ -134,6 +149,40 @@ impl SwarmFeatures {
             keys: [2, 4, 8, 24][sizes.index(4)],
             pause_ms_max: [20, 100][sizes.index(2)],
         }
+    }
+
+    /// Returns the preset `atomics`: operations that meet on two keys, with settled outcomes.
+    pub fn atomics(seed: u64) -> Self {
+        use SwarmFeature::*;
+        let on = [Gets, Atomics, OnePhase, Retries, Settles, Disconnects];
+        let off = [Imports, RangeDeletions, Flashbacks, Backups, Gc, SlowTxns, LargeTxns];
+        Self { keys: 2, pause_ms_max: 20, ..Self::of_seed(seed) }.with(&on).without(&off)
+    }
+
+    /// Returns the preset `backup`: backups and a feed, beside imports and range deletions. Writes
+    /// are few, because they would hide a missed change.
+    pub fn backup(seed: u64) -> Self {
+        use SwarmFeature::*;
+        let mut on = vec![Backups, Feed, Imports, RangeDeletions, Puts];
+        on.extend((seed % 2 == 1).then_some(JournalLosses));
+        Self { keys: 24, pause_ms_max: 1_000, ..Self::of_seed(seed) }.with(&on).without(&[Members])
+    }
+
+    /// Switches features on.
+    pub fn with(mut self, features: &[SwarmFeature]) -> Self {
+        self.enabled.extend(features);
+        self
+    }
+
+    /// Switches features off.
+    pub fn without(mut self, features: &[SwarmFeature]) -> Self {
+        self.enabled.retain(|feature| !features.contains(feature));
+        self
+    }
+
+    /// Returns true if a part of the cluster may fail or be slow.
+    pub fn has_faults(&self) -> bool {
+        self.enabled.last() >= Some(&SwarmFeature::Crashes)
     }
 
     /// Returns true if the feature is on.

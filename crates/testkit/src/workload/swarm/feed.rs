@@ -66,15 +66,20 @@ impl SwarmClient {
                 }
                 FeedEvent::Commit(txn) => {
                     for change in txn.changes {
+                        self.shared.note([Feed], [&change.key]);
                         changes.push((change.key.clone(), txn.commit_ts, change.value.clone()));
                         copy.remove(&change.key);
                         copy.extend(change.value.map(|value| (change.key, value)));
                     }
                 }
-                FeedEvent::Reset(range) => copy.retain(|key, _| !range.contains(key.as_bytes())),
+                FeedEvent::Reset(range) => {
+                    self.shared.lock().resets += 1;
+                    copy.retain(|key, _| !range.contains(key.as_bytes()));
+                }
                 FeedEvent::Resolved(until) => {
                     let after = saved.resolved.unwrap_or(until);
-                    let part = ObservedFeed { after, until, changes: std::mem::take(&mut changes) };
+                    let changes = std::mem::take(&mut changes);
+                    let part = ObservedFeed { after, until, end: self.shared.log.event(), changes };
                     self.shared.lock().observed.feeds.push(part);
                     *saved = Checkpoint { copy: copy.clone(), resolved: Some(until) };
                 }

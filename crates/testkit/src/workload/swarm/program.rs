@@ -4,18 +4,22 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::{Key, Order};
-use kiva_client::LockWait;
+use kiva_client::{LockWait, Transaction};
 
 use super::SwarmFeature::{self, *};
 use super::{Shared, SwarmClient, key};
 use crate::check::Value;
-use crate::check::replay::WriteOp;
+use crate::check::log_replay::WriteOp;
 use crate::sim::{Probability, SimRng};
 
 /// Features that a transaction without writes and locks can use.
 pub(super) const READS: &[SwarmFeature] = &[Gets, Scans];
 /// Features that need no answer before the commit.
 pub(super) const WRITES: &[SwarmFeature] = &[Puts, Deletes, Inserts, Atomics, CommitTsValues];
+/// Writes of the transaction service.
+pub(super) const SERVICE_WRITES: &[SwarmFeature] = &[Puts, Deletes, Atomics, CommitTsValues];
+/// Features of the official clients.
+pub(super) const OFFICIAL: &[SwarmFeature] = &[Gets, Puts, Deletes, Inserts, Locks, SlowTxns];
 /// Features of large transactions.
 pub(super) const LARGE: &[SwarmFeature] = &[Gets, Puts, Deletes, Locks, SlowTxns];
 /// Features of all other transactions.
@@ -54,6 +58,19 @@ pub(super) struct Span {
     pub(super) limit: usize,
 }
 
+impl Call {
+    fn keys(&self) -> Vec<Key> {
+        match self.clone() {
+            Self::Get(keys) | Self::LockingGet(keys, _) => keys,
+            Self::Scan(Span { keys, .. }, _)
+            | Self::LockingScan(Span { keys, .. }, _)
+            | Self::Stream(keys, _) => keys.map(key).collect(),
+            Self::Write(key, _) | Self::Insert(key, _) | Self::Lock(key) => vec![key],
+            Self::Pause(_) => Vec::new(),
+        }
+    }
+}
+
 impl SwarmClient {
     /// Draws calls of those of the features that are on; none if all are off.
     pub(super) fn draw_calls(&mut self, among: &[SwarmFeature]) -> Vec<Call> {
@@ -65,9 +82,25 @@ impl SwarmClient {
         let count = if features.is_empty() { 0 } else { rng.number(1..6) };
         let draw = |_| {
             let feature = features[rng.index(features.len())];
-            draw_call(&self.shared, feature, self.favourite, rng)
+            let call = draw_call(&self.shared, feature, self.favourite, rng);
+            self.shared.note([feature], &call.keys());
+            self.used.extend((feature == SlowTxns).then_some(feature));
+            self.used_keys.extend(call.keys());
+            call
         };
         (0..count).map(draw).collect()
+    }
+}
+
+/// Adds a write to a transaction.
+pub(super) fn write(txn: &mut Transaction, key: Key, op: WriteOp) {
+    match op {
+        WriteOp::Put(value) => txn.put(key, value),
+        WriteOp::Delete => txn.delete(key),
+        WriteOp::Add(operand) => txn.add(key, operand),
+        WriteOp::Min(operand) => txn.min(key, operand),
+        WriteOp::Max(operand) => txn.max(key, operand),
+        WriteOp::PutCommitTs => txn.put_commit_ts(key),
     }
 }
 

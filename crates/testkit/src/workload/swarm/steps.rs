@@ -6,11 +6,10 @@ use std::error::Error;
 use kiva_base::{Clock, Key, KeyError, Order, Timestamp};
 use kiva_client::{CommitError, KvPair, LargeTransaction, LockWait, Transaction, TxnReadError};
 
-use super::program::{Call, Span};
+use super::program::{self, Call, Span};
 use super::{Shared, SwarmFeature, key, key_range};
 use crate::check::Value;
-use crate::check::log_replay::{Answer, ObservedTxn, Step};
-use crate::check::replay::WriteOp;
+use crate::check::log_replay::{Answer, ObservedTxn, Step, WriteOp};
 
 /// Error that ends an attempt before its commit.
 pub(super) type CallError = Box<dyn Error + Send + Sync>;
@@ -106,14 +105,7 @@ impl<'a> Attempt<'a> {
         match call.clone() {
             Call::Write(key, op) => {
                 self.add_step(key.clone(), Step::Write(op.clone()));
-                match op {
-                    WriteOp::Put(value) => txn.put(key, value),
-                    WriteOp::Delete => txn.delete(key),
-                    WriteOp::Add(operand) => txn.add(key, operand),
-                    WriteOp::Min(operand) => txn.min(key, operand),
-                    WriteOp::Max(operand) => txn.max(key, operand),
-                    WriteOp::PutCommitTs => txn.put_commit_ts(key),
-                }
+                program::write(txn, key, op);
             }
             // It is refused, without effect, after an own write.
             Call::Insert(key, value) => {
@@ -252,14 +244,14 @@ impl<'a> Attempt<'a> {
         self.has_step(|_, step| is_atomic(step)) && !self.has_step(|_, step| !is_atomic(step))
     }
 
-    fn fail(self, result: &dyn std::fmt::Display) {
+    pub(super) fn fail(self, result: &dyn std::fmt::Display) {
         let txn = self.with(|txn| txn.to_string());
         self.shared.fail(format!("unexpected result: {result}\n{txn}"));
     }
 
     /// Records the pairs of all keys as read.
     pub(super) fn add_copy(self, copy: &BTreeMap<Key, Value>) {
-        let keys = Vec::from_iter((0..self.shared.features.keys).map(key));
+        let keys = self.shared.keys();
         let pairs = copy.clone().into_iter().map(|(key, value)| KvPair { key, value });
         self.add_results(&keys, pairs.collect(), Step::Read);
     }

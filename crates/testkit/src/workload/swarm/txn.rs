@@ -1,5 +1,6 @@
 //! Runs transactions in each of the client's ways, and records their outcomes.
 
+use std::mem::take;
 use std::sync::Mutex;
 
 use kiva_base::{IgnorePoison, Order, Timestamp};
@@ -24,13 +25,20 @@ impl SwarmClient {
     /// Runs random transactions, and after the faults one that must commit.
     pub(super) async fn run_txns(&mut self) {
         let shared = self.shared.clone();
+        let official = self.official_client();
         while !shared.is_stopped() {
-            if self.client.rng.index(4) == 0 {
+            if let Some(client) = &official {
+                let calls = self.draw_calls(program::OFFICIAL);
+                self.run_official(&shared, client, &calls).await;
+            } else if self.client.rng.index(4) == 0 {
                 self.only_read(&shared).await;
             } else if self.sometimes(ReadsAhead, 15) {
+                self.used_keys.insert(key(self.favourite));
                 self.client.read_ahead(&self.cluster, key(self.favourite)).await;
             } else if self.sometimes(Settles, 15) {
                 self.settle_any(&shared).await;
+            } else if self.sometimes(RepeatedCommits, 15) {
+                self.commit_twice(&shared).await;
             } else if self.sometimes(LargeTxns, 10) {
                 self.run_large(&shared).await;
             } else if self.sometimes(Retries, 15) {
@@ -41,6 +49,7 @@ impl SwarmClient {
             } else {
                 self.run_once(&shared).await;
             }
+            shared.note(take(&mut self.used), &take(&mut self.used_keys));
             self.pause(shared.features.pause_ms_max).await;
         }
         self.commit_at_last().await;
@@ -51,7 +60,15 @@ impl SwarmClient {
         let shared = self.shared.clone();
         // A lock changes no value, which would hide a wrong one from the last reads.
         let calls = [0, shared.features.keys - 1].map(|number| Call::Lock(key(number)));
-        while !self.run_with_retries(&shared, &calls).await {
+        let official = self.official_client();
+        loop {
+            let is_committed = match &official {
+                Some(client) => self.run_official(&shared, client, &calls).await,
+                None => self.run_with_retries(&shared, &calls).await,
+            };
+            if is_committed {
+                return;
+            }
             self.pause(500).await;
         }
     }
@@ -96,7 +113,7 @@ impl SwarmClient {
         self.call_all(Attempt::begin(shared, observed), &mut txn, calls).await
     }
 
-    async fn call_all(
+    pub(super) async fn call_all(
         &self,
         attempt: Attempt<'_>,
         txn: &mut Transaction,
@@ -119,10 +136,7 @@ impl SwarmClient {
             None => self.cluster.begin_with(attempts.isolation()).await,
         };
         let Ok(txn) = txn else { return };
-        let modes = CommitModes {
-            one_phase: self.sometimes(OnePhase, 70),
-            async_commit: self.sometimes(AsyncCommit, 70),
-        };
+        let modes = self.draw_commit_modes();
         let mut txn = txn.with_commit_modes(modes).with_read_from(self.draw_replica());
         let attempt = attempts.next(&txn);
         if self.call_all(attempt, &mut txn, &calls).await.is_err() {
@@ -200,9 +214,9 @@ impl SwarmClient {
     }
 
     /// Waits for a commit; `None` if its caller disconnects.
-    async fn await_commit<T>(&mut self, commit: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn await_commit<T>(&mut self, commit: impl Future<Output = T>) -> Option<T> {
         let commit = Box::pin(commit);
-        if self.has(Disconnects) {
+        if self.has(Disconnects) && !self.shared.is_stopped() {
             self.client.wait_or_cancel(commit).await
         } else {
             Some(commit.await)
@@ -221,7 +235,14 @@ impl SwarmClient {
                 attempt.check_error(&error);
                 attempt.add_answer(Answer::Failed);
             }
-            _ if self.has(Settles) => self.settle(attempt).await,
+            _ if self.has(Settles) => {
+                self.settle(attempt).await;
+                match attempt.with(|txn| txn.answers.last().copied()) {
+                    Some(Answer::Committed(_)) => self.shared.lock().confirmed += 1,
+                    Some(Answer::Failed) => self.shared.lock().revoked += 1,
+                    None => {}
+                }
+            }
             _ => {}
         }
     }
@@ -241,10 +262,18 @@ impl SwarmClient {
     async fn settle(&mut self, attempt: Attempt<'_>) {
         let keys = attempt.with(|txn| txn.written_keys());
         let Some(key) = self.client.rng.choose(&keys) else { return };
+        self.shared.note([Settles], [key]);
         match attempt.read(self.cluster.settle(attempt.start_ts(), key.clone()).await) {
             Ok(Some(commit_ts)) => attempt.add_answer(Answer::Committed(Some(commit_ts))),
             Ok(None) => attempt.add_answer(Answer::Failed),
             Err(_) => {}
+        }
+    }
+
+    pub(super) fn draw_commit_modes(&mut self) -> CommitModes {
+        CommitModes {
+            one_phase: self.sometimes(OnePhase, 70),
+            async_commit: self.sometimes(AsyncCommit, 70),
         }
     }
 

@@ -1,0 +1,82 @@
+//! Connections of the [official clients](crate::workload::official), and their commands on a store.
+
+use kiva_api::store::{KvReply, KvRequest};
+use kiva_base::clock::{BoxFuture, with_timeout};
+use kiva_base::{Key, RegionError, RegionId};
+use kiva_kv::limits::LOCK_WAIT_MAX;
+use kiva_kv::{CommandContext, Error, Executor, KeyMode};
+use kiva_raftstore::limits::PROPOSAL_TIMEOUT_TICKS;
+use kiva_raftstore::options::Options;
+
+use super::client_ports::SimPorts;
+use super::keys;
+use super::message::{RequestBody, StoreReply, StoreRequest};
+use crate::sim::Host;
+use crate::store_service::{self, request_version};
+use crate::workload::official::{Dialect, OfficialPorts, StoreError};
+
+impl OfficialPorts for SimPorts {
+    fn wire_key(&self, key: &Key) -> Key {
+        keys::wire(self.api, KeyMode::Txn, key)
+    }
+
+    fn call_as(
+        &self,
+        dialect: Dialect,
+        target: CommandContext,
+        request: KvRequest,
+    ) -> BoxFuture<'static, Result<KvReply, StoreError>> {
+        let store = Host::store(target.store);
+        let target = CommandContext { api: request_version(self.api), ..target };
+        let body = RequestBody::Official(dialect, Box::new(request));
+        let reply = self.call_host(store, StoreRequest { target, body }, dialect.timeout());
+        Box::pin(async move {
+            match reply.await.map_err(|_| StoreError::Transport)? {
+                StoreReply::Official(reply) => *reply,
+                reply => panic!("unexpected reply to a command: {reply:?}"),
+            }
+        })
+    }
+}
+
+/// Executes a command, and checks that an unknown outcome has a reason.
+pub(super) async fn execute(
+    executor: &Executor,
+    dialect: Dialect,
+    target: CommandContext,
+    request: KvRequest,
+) -> Result<KvReply, StoreError> {
+    let clock = executor.clock();
+    let began = clock.now();
+    let target = &CommandContext { deadline: dialect.time_limit().map(|it| began + it), ..target };
+    let leadership = || {
+        let info = executor.router().read_delegate(RegionId::new(target.region)?)?.info();
+        info.is_leader().then_some((info.term, info.region.epoch))
+    };
+    let before = leadership();
+    let command = Box::pin(async {
+        match request {
+            KvRequest::PessimisticLock(lock) => {
+                executor.lock(target, lock, LOCK_WAIT_MAX).await.map(KvReply::PessimisticLock)
+            }
+            request => store_service::execute(executor, target, &[], request).await,
+        }
+    });
+    let reply = with_timeout(clock, dialect.timeout(), command).await;
+    let waited = clock.now().since(began);
+    let tick = Options::new(0).tick;
+    // A loop that was late makes up for its ticks.
+    let may_time_out = waited >= tick * PROPOSAL_TIMEOUT_TICKS as u32 / 2;
+    let has_led = || before.is_some() && before == leadership();
+    if matches!(reply, Some(Err(Error::Unknown))) && !may_time_out && has_led() {
+        // A leader that applies its own removal answers before its loop publishes that.
+        clock.sleep(tick).await;
+        assert!(!has_led(), "a leader reports an unknown outcome after {waited:?}");
+    }
+    reply.ok_or(StoreError::Transport)?.map_err(|error| match error {
+        Error::Region(error) => StoreError::Region(error),
+        Error::Failed(error) => StoreError::Region(RegionError::Other(error.to_string())),
+        Error::Refused(refusal) => StoreError::Refused(refusal.to_string()),
+        Error::Unknown => StoreError::Undetermined,
+    })
+}
