@@ -212,6 +212,10 @@ fn is_resolved(
     resolved: Result<(), ClientRequestError>,
 ) -> Result<bool, ClientRequestError> {
     match resolved {
+        Err(ClientRequestError::Key(error @ KeyError::CommitTsExpired { .. })) => {
+            tracing::warn!(%start_ts, %error, "a lock refuses the commit of its transaction");
+            Ok(false)
+        }
         Err(ClientRequestError::Key(error)) => {
             tracing::debug!(%start_ts, %error, "a lock is not resolved");
             Ok(false)

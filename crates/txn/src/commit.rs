@@ -119,7 +119,9 @@ pub(crate) fn commit_key(
         });
     };
     let min_commit_ts = lock.min_commit_ts.max(newest_seen_commit(&lock, key).next());
-    if commit_ts < min_commit_ts && !flaw::has(TxnFlaw::CommitBelowMinCommitTs) {
+    // A leftover pessimistic lock has its own minimum, and must not keep others from resolving it.
+    let is_too_early = commit_ts < min_commit_ts && lock.kind != LockKind::Pessimistic;
+    if is_too_early && !flaw::has(TxnFlaw::CommitBelowMinCommitTs) {
         return Ok(Err(KeyError::CommitTsExpired {
             start_ts,
             attempted_commit_ts: commit_ts,
