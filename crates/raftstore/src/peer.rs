@@ -86,6 +86,9 @@ use storage::{PeerStorage, SharedLogState};
 use voter_check::VoterCheck;
 
 /// State machine of one replica of a region.
+///
+/// A write uses the fields on both sides of the starts of `members` and `load_tracker`. The order
+/// puts each of these groups into one cache line, which `cargo xtask counts` measures.
 #[repr(C)]
 pub(crate) struct PeerFsm {
     clock: PeerClock,
@@ -95,6 +98,9 @@ pub(crate) struct PeerFsm {
     record: Option<Arc<RegionRecord>>,
     hot: HotState,
     node: Node,
+    /// Members that the record does not list, as their messages named them. Needed to answer them
+    /// while this peer has no data.
+    unlisted_peers: BTreeMap<NodeId, Peer>,
     reads: PeerReads,
     follower_reads: FollowerReads,
     members: MemberCache,
@@ -104,9 +110,6 @@ pub(crate) struct PeerFsm {
     load_tracker: LoadTracker,
     read_delegate: Arc<ReadDelegate>,
     log_state: Arc<Mutex<SharedLogState>>,
-    /// Members that the record does not list, as their messages named them. Needed to answer them
-    /// while this peer has no data.
-    unlisted_peers: BTreeMap<NodeId, Peer>,
     /// Newest epoch of any message to this peer. While it has no data, the only evidence of when it
     /// became a member.
     last_seen_epoch: Epoch,
