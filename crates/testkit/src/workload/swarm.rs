@@ -268,9 +268,10 @@ impl SwarmClient {
         self.shared.features.has(feature)
     }
 
-    /// Returns true in this share of the calls, if the feature is on.
+    /// Returns true in this share of the calls, if the feature is on; in more if it is frequent.
     fn sometimes(&mut self, feature: SwarmFeature, percent: u32) -> bool {
-        let is_used = self.has(feature) && self.client.rng.happens(Probability::percent(percent));
+        let mut draws = 0..self.shared.features.weight(feature);
+        let is_used = draws.any(|_| self.client.rng.happens(Probability::percent(percent)));
         self.used.extend(is_used.then_some(feature));
         is_used
     }

@@ -9,10 +9,13 @@ use kiva_base::flaw::SeededFlaws;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_testkit::seeded_bug::SeededBug;
 use kiva_testkit::sim::cluster::WorkloadKind::{self, *};
-use kiva_testkit::sim::cluster::{Incident, SimConfig, simulate_clients};
+use kiva_testkit::sim::cluster::{Incident, SimConfig, simulate_clients, simulate_swarm};
 use kiva_testkit::sim::faults::FaultTiming;
-use kiva_testkit::sim::{EventTrace, FaultProfile, LinkConditions, Probability};
+use kiva_testkit::sim::{
+    EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
+};
 use kiva_testkit::witness::Witness;
+use kiva_testkit::workload::swarm::{SwarmFeature, SwarmFeatures};
 
 const SEEDS: u64 = 10;
 const FAULT_TIME: Duration = Duration::from_secs(15);
@@ -20,30 +23,49 @@ const FAULT_TIME: Duration = Duration::from_secs(15);
 /// Workload, its faults, and the settings that the seed does not choose.
 struct Narrowed(WorkloadKind, FaultProfile, fn(&mut SimConfig));
 
-impl Narrowed {
-    fn failure(&self, seed: u64, bug: Option<&dyn SeededBug>) -> Option<String> {
-        let Self(kind, faults, narrow) = self;
-        let adjust = |config: &mut SimConfig| {
-            narrow(config);
-            bug.inspect(|bug| bug.plant(config));
-        };
-        let trace = EventTrace::disabled();
-        let run = simulate_clients(seed, *kind, &*kind.workload(seed), faults, &trace, adjust);
+/// `swarm` with just these features.
+struct SwarmOf(&'static [SwarmFeature]);
+
+/// Returns true if one of the first seeds fails with the bug, and passes without it. `run` gets the
+/// seed, and a function that plants the bug.
+fn is_found(
+    bug: &dyn SeededBug,
+    run: impl Fn(u64, &dyn Fn(&mut SimConfig)) -> Result<RunSummary, RunFailure>,
+) -> bool {
+    let fails = |seed: &u64| {
+        let result = run(*seed, &|config| bug.plant(config));
         kiva_txn::flaw::plant(SeededFlaws::NONE);
-        run.err().map(|failure| failure.0)
+        result.is_err()
+    };
+    if let Ok(count) = std::env::var("KIVA_WITNESS_SEEDS") {
+        let found = (0..count.parse().expect("a number")).filter(fails).count();
+        println!("{bug:?}: {found} of {count} seeds");
     }
+    let Some(seed) = (0..SEEDS).find(fails) else { return false };
+    assert_eq!(run(seed, &|_| {}).err(), None, "seed {seed} fails without the bug too");
+    true
 }
 
 impl<F: SeededBug> Witness<F> for Narrowed {
     fn finds(self, bug: F) -> bool {
-        let fails = |seed: &u64| self.failure(*seed, Some(&bug)).is_some();
-        if let Ok(count) = std::env::var("KIVA_WITNESS_SEEDS") {
-            let found = (0..count.parse().expect("a number")).filter(fails).count();
-            println!("{bug:?}: {found} of {count} seeds");
-        }
-        let Some(seed) = (0..SEEDS).find(fails) else { return false };
-        assert_eq!(self.failure(seed, None), None, "seed {seed} fails without the bug too");
-        true
+        let Self(kind, faults, narrow) = self;
+        is_found(&bug, |seed, plant| {
+            let trace = EventTrace::disabled();
+            simulate_clients(seed, kind, &*kind.workload(seed), &faults, &trace, |config| {
+                narrow(config);
+                plant(config);
+            })
+        })
+    }
+}
+
+impl<F: SeededBug> Witness<F> for SwarmOf {
+    fn finds(self, bug: F) -> bool {
+        is_found(&bug, |seed, plant| {
+            let enabled = self.0.iter().copied().collect();
+            let features = SwarmFeatures { enabled, ..SwarmFeatures::of_seed(seed) };
+            simulate_swarm(seed, &features, Duration::from_secs(1), &EventTrace::disabled(), plant)
+        })
     }
 }
 
@@ -132,6 +154,7 @@ kiva_testkit::witnesses! {
     TxnFlaw::DeletionEntersNextKeyspace =>
         Narrowed(Register, calm(), |config| config.api = kiva_kv::ApiVersion::V2),
     StoreFlaw::StreamStaysOnOldMember => Narrowed(Operations, calm(), deposed_scheduler),
+    StoreFlaw::NoHandover => SwarmOf(&[SwarmFeature::GoClient, SwarmFeature::RustClient]),
     SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
     SchedulerFlaw::DiscoveryBeforeIdentity =>
         Narrowed(Members, calm(), |config| only(config, Incident::LostDirectory)),

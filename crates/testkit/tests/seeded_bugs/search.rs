@@ -22,6 +22,7 @@ const SEEDS_MAX: u64 = 3_000;
 /// enough.
 fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
     match flaw {
+        StoreFlaw::NoHandover => WorkloadKind::Swarm,
         StoreFlaw::TermUnchecked => WorkloadKind::CompareAndSwaps,
         StoreFlaw::ReadBeforeTermStart => WorkloadKind::LeaderTransfers,
         StoreFlaw::RemovalSentBeforeCommitSaved | StoreFlaw::RemovedPeerLeavesSnapshot => {
@@ -132,6 +133,17 @@ fn every_seeded_bug_of_transactions_is_found() {
             | TxnFlaw::AtomicIgnoresRollback
             | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,
             TxnFlaw::ReservationsIgnored => WorkloadKind::Rivals,
+            TxnFlaw::RenewedLockUnchecked
+            | TxnFlaw::LockExcusesConflict
+            | TxnFlaw::AtomicIgnoresRead
+            | TxnFlaw::FallbackForEveryClient
+            | TxnFlaw::RollbackReplacesRecord
+            | TxnFlaw::ImportNotedByCaller
+            | TxnFlaw::CommitWaitGivesUp
+            | TxnFlaw::ReservationRefusesAll
+            | TxnFlaw::FallbackIgnoresAsyncLocks
+            | TxnFlaw::RepetitionSoughtTooLate
+            | TxnFlaw::ResumedCommitFailsAlone => WorkloadKind::Swarm,
             _ => WorkloadKind::Bank,
         };
         (workload, 12)

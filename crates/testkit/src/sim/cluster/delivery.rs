@@ -131,7 +131,11 @@ impl SimCluster {
             let location = self.backup_location.clone();
             kiva_backup::BackupWorker::new(client.on_store(machine.dir.id)).with_memory(location)
         });
-        if is_command {
+        // Rare requests need a higher rate to be cut off at each of their steps.
+        let is_rare = matches!(request.body, RequestBody::Bulk(..) | RequestBody::Import(..));
+        let disconnects =
+            (0..if is_rare { 4 } else { 1 }).any(|_| self.rng.happens(self.config.disconnects));
+        if is_command || is_rare {
             self.running_commands.insert(call, (host, client));
         }
         let replies = Arc::clone(&self.replies);
@@ -170,6 +174,9 @@ impl SimCluster {
         let stall_at = if is_ambushed {
             self.placement.remove_peer(region, peer);
             Some((1, 950))
+        } else if disconnects && self.rng.happens(Probability::percent(50)) {
+            // It stays at one of its awaits, however short, until it is dropped.
+            Some((self.rng.number(1..if is_rare { 14 } else { 6 }), 1_000))
         } else {
             // A caller waits for a second, so only shorter stalls can show a wrong answer.
             self.rng.happens(self.config.task_stalls).then(|| {
@@ -186,8 +193,12 @@ impl SimCluster {
         } else {
             sim.executor.start(host, "request", work)
         };
-        if self.rng.happens(self.config.disconnects) {
-            let at = self.time.now() + crash_injection::log_uniform_delay(&mut self.rng, 18);
+        if disconnects {
+            let delay = match stall_at {
+                Some(_) => self.rng.duration(&(Duration::ZERO..Duration::from_millis(100))),
+                None => crash_injection::log_uniform_delay(&mut self.rng, 18),
+            };
+            let at = self.time.now() + delay;
             self.disconnects.insert((at, task), (host, call));
         }
     }

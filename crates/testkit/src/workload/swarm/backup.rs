@@ -50,6 +50,10 @@ impl BackupProgress for NoProgress {
     fn retry(&self, _: &BackupError) {}
 }
 
+fn cause(error: &BackupError) -> &BackupError {
+    if let BackupError::Interrupted(cause) = error { cause } else { error }
+}
+
 /// Creates a backup, unless a restore is running or this millisecond has one.
 async fn create(job: &BackupJob<'_>, base: BackupBase) -> Result<(), BackupError> {
     let request =
@@ -110,11 +114,17 @@ impl SwarmClient {
 
     /// Fails the run, unless the cluster was unavailable.
     async fn on_backup_error(&mut self, error: &BackupError) {
-        let cause = if let BackupError::Interrupted(cause) = error { cause } else { error };
-        if !matches!(cause, BackupError::Unavailable(_)) {
+        if !matches!(cause(error), BackupError::Unavailable(_)) {
             self.shared.fail(format!("a backup or restore fails: {error}"));
         }
         self.pause(500).await;
+    }
+
+    /// A restore also reads its target, for which the simulator's versions may live too briefly.
+    async fn on_restore_error(&mut self, error: &BackupError) {
+        if !matches!(cause(error), BackupError::Collected(_)) {
+            self.on_backup_error(error).await;
+        }
     }
 
     /// Returns a job. Most run on the stores, or try to.
@@ -223,14 +233,19 @@ impl SwarmClient {
         let location = self.shared.backup_location.clone();
         let job = self.job(&location).await?;
         let lifetime = self.draw_time(500);
-        let planned = job.plan_restore(&request).await?;
+        let planned = loop {
+            match job.plan_restore(&request).await {
+                Ok(planned) => break planned,
+                Err(error) => self.on_restore_error(&error).await,
+            }
+        };
         let mut result = with_timeout(&*self.client.clock, lifetime, job.restore(&request)).await;
         let report = loop {
             match result {
                 Some(Ok(report)) => break report,
                 // It was killed after its last step.
                 Some(Err(BackupError::NotEmpty { .. })) => break planned,
-                Some(Err(error)) => self.on_backup_error(&error).await,
+                Some(Err(error)) => self.on_restore_error(&error).await,
                 None => {}
             }
             result = Some(job.restore(&request).await);

@@ -115,10 +115,14 @@ pub enum SwarmFeature {
 pub struct SwarmFeatures {
     /// Features that are on.
     pub enabled: BTreeSet<SwarmFeature>,
+    /// Features that clients use several times as often as the others, if they are on.
+    pub frequent: BTreeSet<SwarmFeature>,
     /// Number of keys.
     pub keys: usize,
     /// Longest pause of a client between two transactions, in milliseconds.
     pub pause_ms_max: u64,
+    /// Share of the transactions that only read. Each write hides what was before.
+    pub reads: Probability,
 }
 
 impl SwarmFeatures {
@@ -127,6 +131,7 @@ impl SwarmFeatures {
         use SwarmFeature::*;
         let rng = SimRng::from_seed(seed);
         let fault_percent = [10, 30, 45][rng.stream("fault share").index(3)];
+        let usual_percent = [30, 60, 60][rng.stream("feature share").index(3)];
         let is_on = |feature: &SwarmFeature| {
             let percent = match feature {
                 // Most faults need them.
@@ -138,7 +143,7 @@ impl SwarmFeatures {
                 Members | Upgrade | Backups | JournalLosses => 20,
                 // Under most faults at once, few transactions would commit.
                 _ if *feature >= Crashes => fault_percent,
-                _ => 60,
+                _ => usual_percent,
             };
             // Each has its own stream, so that a new one changes no other.
             rng.stream(&feature.to_string()).happens(Probability::percent(percent))
@@ -147,16 +152,32 @@ impl SwarmFeatures {
         Self {
             enabled: SwarmFeature::value_variants().iter().copied().filter(is_on).collect(),
             keys: [2, 4, 8, 24][sizes.index(4)],
-            pause_ms_max: [20, 100][sizes.index(2)],
+            pause_ms_max: [20, 100, 400][sizes.index(3)],
+            reads: Probability::percent([25, 25, 85][sizes.index(3)]),
+            frequent: SwarmFeature::value_variants()
+                .iter()
+                .copied()
+                .filter(|_| sizes.index(4) == 0)
+                .collect(),
         }
     }
 
     /// Returns the preset `atomics`: operations that meet on two keys, with settled outcomes.
     pub fn atomics(seed: u64) -> Self {
         use SwarmFeature::*;
-        let on = [Gets, Atomics, OnePhase, Retries, Settles, Disconnects];
-        let off = [Imports, RangeDeletions, Flashbacks, Backups, Gc, SlowTxns, LargeTxns];
-        Self { keys: 2, pause_ms_max: 20, ..Self::of_seed(seed) }.with(&on).without(&off)
+        let mut features = Self::of_seed(seed);
+        // Each lock of a key keeps the operations on it from forming a batch.
+        let others = [Gets, Puts, CommitTsValues, AsyncCommit, FollowerReads, Merges, Moves];
+        features.enabled.retain(|it| others.contains(it) || *it >= Crashes);
+        features.frequent.clear();
+        Self { keys: 2, pause_ms_max: 20, reads: Probability::percent(15), ..features }.with(&[
+            Atomics,
+            OnePhase,
+            Retries,
+            Settles,
+            Disconnects,
+            PoorLinks,
+        ])
     }
 
     /// Returns the preset `backup`: backups and a feed, beside imports and range deletions. Writes
@@ -168,8 +189,9 @@ impl SwarmFeatures {
         Self { keys: 24, pause_ms_max: 1_000, ..Self::of_seed(seed) }.with(&on).without(&[Members])
     }
 
-    /// Switches features on.
+    /// Switches features on, and makes them frequent.
     pub fn with(mut self, features: &[SwarmFeature]) -> Self {
+        self.frequent.extend(features);
         self.enabled.extend(features);
         self
     }
@@ -178,6 +200,11 @@ impl SwarmFeatures {
     pub fn without(mut self, features: &[SwarmFeature]) -> Self {
         self.enabled.retain(|feature| !features.contains(feature));
         self
+    }
+
+    /// Returns the relative frequency of a feature; zero if it is off.
+    pub(super) fn weight(&self, feature: SwarmFeature) -> usize {
+        usize::from(self.has(feature)) * if self.frequent.contains(&feature) { 5 } else { 1 }
     }
 
     /// Returns true if a part of the cluster may fail or be slow.

@@ -1,5 +1,6 @@
 //! Random content of a transaction, which is the same in each of its attempts.
 
+use std::iter::repeat_n;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -74,7 +75,8 @@ impl Call {
 impl SwarmClient {
     /// Draws calls of those of the features that are on; none if all are off.
     pub(super) fn draw_calls(&mut self, among: &[SwarmFeature]) -> Vec<Call> {
-        let features = Vec::from_iter(among.iter().copied().filter(|it| self.has(*it)));
+        let weighted = |it: &SwarmFeature| repeat_n(*it, self.shared.features.weight(*it));
+        let features = Vec::from_iter(among.iter().flat_map(weighted));
         let rng = &mut self.client.rng;
         if rng.happens(Probability::percent(50)) {
             self.favourite = rng.index(self.shared.features.keys);
@@ -88,7 +90,12 @@ impl SwarmClient {
             self.used_keys.extend(call.keys());
             call
         };
-        (0..count).map(draw).collect()
+        let mut calls = Vec::from_iter((0..count).map(draw));
+        // Programs have loops.
+        if rng.happens(Probability::percent(30)) {
+            calls.extend_from_within(..);
+        }
+        calls
     }
 }
 

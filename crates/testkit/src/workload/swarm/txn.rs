@@ -28,9 +28,10 @@ impl SwarmClient {
         let official = self.official_client();
         while !shared.is_stopped() {
             if let Some(client) = &official {
-                let calls = self.draw_calls(program::OFFICIAL);
+                let only_reads = self.client.rng.happens(shared.features.reads);
+                let calls = self.draw_calls(if only_reads { &[Gets] } else { program::OFFICIAL });
                 self.run_official(&shared, client, &calls).await;
-            } else if self.client.rng.index(4) == 0 {
+            } else if self.client.rng.happens(shared.features.reads) {
                 self.only_read(&shared).await;
             } else if self.sometimes(ReadsAhead, 15) {
                 self.used_keys.insert(key(self.favourite));
