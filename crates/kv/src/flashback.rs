@@ -82,6 +82,8 @@ impl Executor {
             return Err(Refusal::Flashback("its commit timestamp must be above its start".into()))?;
         }
         self.concurrency_manager().future_ts().check_past(commit_ts).await?;
+        // A later commit of an unchanged key meets no conflict, and must not lie below this one.
+        self.concurrency_manager().max_ts().raise(commit_ts);
         if replica.flashback() == Some(request.start_ts) {
             self.roll_back_locks(ctx, request).await?;
             self.restore_values(ctx, request, commit_ts).await?;

@@ -1,7 +1,7 @@
 //! Flashback of one region.
 
 use kiva_kv::Flashback;
-use kiva_txn::{ScanLock, WriteVersions};
+use kiva_txn::{CommitMode, ScanLock, WriteVersions};
 
 use super::*;
 
@@ -76,6 +76,17 @@ fn a_flashback_restores_its_range_and_keeps_the_history() {
     assert!(write(&store, commit(&["kept"], 40, 70)).is_err());
     assert!(write(&store, prewrite(&[("changed", "5")], 55)).is_err(), "a conflict");
     assert!(finish(&mut store, &request()).unwrap_err().contains("not prepared"));
+}
+
+#[test]
+fn an_older_transaction_commits_above_the_flashback_that_it_has_outlasted() {
+    let mut store = changes::watched_store();
+    let commit_ts = Timestamp(changes::COVERED + 60);
+    prepare(&mut store, &request()).unwrap();
+    block_on(store.executor.flashback(&store.ctx, &request(), commit_ts)).unwrap();
+    refresh_epoch(&mut store);
+    let late = Prewrite { mode: CommitMode::OnePhase, ..prewrite(&[("k", "1")], 30) };
+    assert_eq!(write(&store, late).unwrap().one_pc_commit_ts, commit_ts.next());
 }
 
 #[test]
