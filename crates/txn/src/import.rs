@@ -4,7 +4,7 @@
 //! not public yet, or an empty table. A repetition writes the same records again.
 
 use bytes::Bytes;
-use kiva_base::{ClusterVersion, EncodedKey, Feature, Key, KeyRange, Timestamp, codec};
+use kiva_base::{ClusterVersion, EncodedKey, Key, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 
 use crate::limits::NARROW_VALUE_SIZE_MAX;
@@ -49,11 +49,11 @@ pub fn write_versions(
 ) -> Result<WriteBatch, TxnError> {
     let WriteVersions { start_ts, commit_ts, ref pairs } = *request;
     let mut writer = MvccWriter::for_version(version);
-    let may_be_skipped = version.allows(Feature::LastChange) && has_records(view, request)?;
+    let has_records = has_records(view, request)?;
     for (key, value) in pairs {
         let key = key.encode();
-        if may_be_skipped {
-            raise_last_changes(&MvccReader::new(view), &mut writer, &key, commit_ts)?;
+        if has_records {
+            rewrite_newer_records(&MvccReader::new(view), &mut writer, &key, commit_ts)?;
         }
         let write = match value {
             Some(value) => writer.record_of_put(&key, start_ts, value),
@@ -74,18 +74,26 @@ fn has_records(view: &dyn EngineSnapshot, request: &WriteVersions) -> Result<boo
     Ok(view.iter(Cf::Write, &range, Order::Forward).next_key()?.is_some())
 }
 
-/// Corrects the newer lock-only commits of a key that would let reads skip a version.
-fn raise_last_changes(
+/// Corrects the newer lock-only commits of a key that would let reads skip a version, and repeats
+/// the first delete above it. A replica that lags may have collected that one, and would show the
+/// version for ever.
+fn rewrite_newer_records(
     reader: &MvccReader<'_>,
     writer: &mut MvccWriter,
     key: &EncodedKey,
     version_ts: Timestamp,
 ) -> Result<(), TxnError> {
     let mut records = reader.records(key, Timestamp::MAX);
+    let mut first_delete = None;
     while let Some((commit_ts, write)) = records.next()?.filter(|(ts, _)| *ts > version_ts) {
-        if write.last_change.is_some_and(|ts| ts < version_ts) {
+        if write.kind == WriteKind::Delete {
+            first_delete = Some((commit_ts, write));
+        } else if write.last_change.is_some_and(|ts| ts < version_ts) {
             writer.put_write(key, commit_ts, &Write { last_change: Some(version_ts), ..write });
         }
+    }
+    if let Some((commit_ts, delete)) = first_delete {
+        writer.put_write(key, commit_ts, &delete);
     }
     Ok(())
 }

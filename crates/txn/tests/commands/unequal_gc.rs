@@ -1,4 +1,4 @@
-//! Replicas that have collected different garbage apply the same rollback.
+//! Replicas that have collected different garbage apply the same write.
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
@@ -70,6 +70,18 @@ fn a_rollback_does_not_replace_a_delete_that_only_the_leader_has_collected() {
 fn a_rollback_does_not_hide_a_commit_that_only_the_leader_has_collected() {
     let found = on_follower(Timestamp(15), [SAFE_POINT, Timestamp::ZERO], ClusterVersion::CURRENT);
     assert_eq!(found, (None, OwnRecord::Committed { commit_ts: DELETE_TS }));
+}
+
+#[test]
+fn an_import_stays_hidden_below_a_delete_that_a_follower_has_collected() {
+    let ts = DELETE_TS.prev();
+    let pairs = vec![(key(), Some("imported".into()))];
+    let request = WriteVersions { start_ts: ts, commit_ts: ts, pairs };
+    let leader = replica(Timestamp::ZERO).snapshot();
+    let follower = replica(SAFE_POINT);
+    follower.write(&write_versions(&*leader, &request, ClusterVersion::CURRENT).unwrap()).unwrap();
+    let read = Get { key: key(), version: SAFE_POINT };
+    assert_eq!(get(&*follower.snapshot(), &read, &ReadRules::default()).unwrap(), Ok(None));
 }
 
 kiva_testkit::witnesses! {
