@@ -579,12 +579,32 @@ impl ReadCommand for FindLocks {
 }
 
 impl Executor {
-    /// Checks the status of a transaction. If its primary has neither lock nor record yet, waits a
-    /// moment for one.
+    /// Checks the status of a transaction.
     pub async fn check_status(
         &self,
         ctx: &CommandContext,
-        command: CheckStatus,
+        mut command: CheckStatus,
+    ) -> Result<KeyResult<TxnStatus>, Error> {
+        use StatusAction::{LockNotExistDoNothing, TtlExpirePessimisticRollback};
+        match self.check_primary(ctx, &command).await? {
+            // The transaction can still commit. But the official Rust client, which sets no
+            // deadline, ignores the action and rolls back its prewritten locks too.
+            Ok(TxnStatus::RolledBack {
+                action: TtlExpirePessimisticRollback | LockNotExistDoNothing,
+            }) if ctx.deadline.is_none() => {
+                command.resolving_pessimistic_lock = false;
+                command.rollback_if_not_exist = true;
+                Box::pin(self.write(ctx, command)).await
+            }
+            status => Ok(status),
+        }
+    }
+
+    /// Checks a primary. If it has neither lock nor record yet, waits a moment for one.
+    async fn check_primary(
+        &self,
+        ctx: &CommandContext,
+        command: &CheckStatus,
     ) -> Result<KeyResult<TxnStatus>, Error> {
         let until = self.clock().now() + PRIMARY_WAIT_MAX;
         // Doubled each time, since many clients may check the same primary.
@@ -594,10 +614,10 @@ impl Executor {
             let status = self.write(ctx, command.clone()).await?;
             let expired = StatusAction::TtlExpirePessimisticRollback;
             if matches!(status, Ok(TxnStatus::RolledBack { action }) if action == expired) {
-                orphans.on_primary_expired(&command);
+                orphans.on_primary_expired(command);
             }
             let is_missing = matches!(status, Err(KeyError::TxnNotFound { .. }));
-            if is_missing && command.resolving_pessimistic_lock && orphans.has_expired(&command) {
+            if is_missing && command.resolving_pessimistic_lock && orphans.has_expired(command) {
                 return Ok(Ok(TxnStatus::RolledBack {
                     action: StatusAction::LockNotExistDoNothing,
                 }));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_executor::block_on;
 use futures_util::poll;
-use kiva_api::store::StatusAction;
+use kiva_api::store::{PessimisticAction, StatusAction};
 use kiva_base::error::KeyError;
 use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
 use kiva_kv::Error;
@@ -178,18 +178,39 @@ fn a_status_check_reports_a_primary_that_never_appears() {
     assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
 }
 
-/// The store resolves a lock at the same time as the client that has met it.
-#[test]
-fn the_second_check_of_an_expired_pessimistic_primary_does_not_fail() {
-    let store = Store::new();
+/// Locks a primary, and returns the check of a client that meets one of its locks too late.
+fn expired_pessimistic_lock(store: &Store) -> CheckStatus {
     let request = lock_request("primary", START.0);
     let locked = block_on(store.executor.lock(&store.ctx, request, Duration::ZERO));
     locked.expect("the store works").expect("the key is unlocked");
-    let late = CheckStatus {
+    CheckStatus {
         current_ts: at(START_MS + TTL_MS + 1),
         resolving_pessimistic_lock: true,
         ..status_check()
+    }
+}
+
+/// The official Rust client then rolls back all locks of the transaction.
+#[test]
+fn an_expired_pessimistic_primary_is_final_for_a_client_without_a_deadline() {
+    let store = Store::new();
+    let late = expired_pessimistic_lock(&store);
+    assert!(matches!(check_impatiently(&store, late), Ok(TxnStatus::RolledBack { .. })));
+    let request = Prewrite {
+        for_update_ts: START,
+        pessimistic_actions: vec![PessimisticAction::PessimisticCheck],
+        ..prewrite(&[("primary", MutationOp::Delete)], START.0)
     };
+    assert!(store.write(request).expect("the store works").is_err());
+}
+
+/// The store resolves a lock at the same time as the client that has met it.
+#[test]
+fn the_second_check_of_an_expired_pessimistic_primary_does_not_fail() {
+    let mut store = Store::new();
+    // The impatient checks advance the clock quickly.
+    store.ctx.deadline = Some(store.clock.now() + Duration::from_secs(1 << 30));
+    let late = expired_pessimistic_lock(&store);
     for action in [StatusAction::TtlExpirePessimisticRollback, StatusAction::LockNotExistDoNothing]
     {
         assert_eq!(check_impatiently(&store, late.clone()), Ok(TxnStatus::RolledBack { action }));
