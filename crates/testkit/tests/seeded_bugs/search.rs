@@ -11,8 +11,9 @@ use kiva_etcd::flaw::EtcdFlaw;
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_scheduler::flaw::SchedulerFlaw;
 use kiva_testkit::seeded_bug::SeededBug;
-use kiva_testkit::sim::EventTrace;
-use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate};
+use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_swarm};
+use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
+use kiva_testkit::workload::swarm::{SwarmFeature, SwarmFeatures};
 use kiva_txn::flaw::TxnFlaw;
 
 /// Maximum number of seeds per bug: some minutes.
@@ -51,34 +52,54 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
     }
 }
 
-/// Runs a seed with so many seconds of faults, and returns the failure in one line.
-fn failure(
-    bug: Option<&dyn SeededBug>,
-    seed: u64,
-    kind: WorkloadKind,
-    seconds: u64,
-) -> Option<String> {
-    let plant = |config: &mut SimConfig| {
-        bug.inspect(|bug| bug.plant(config));
-    };
-    let run = simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::with_limit(0), plant);
-    kiva_txn::flaw::plant(SeededFlaws::NONE);
-    let failure = run.err()?;
-    let failure = failure.0.lines().next().unwrap_or_default();
-    Some(format!("seed {seed}, {}: {failure}", kind.name()))
+/// Returns the switches of `swarm` for a bug that random ones hardly ever show.
+fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
+    use SwarmFeature::*;
+    match flaw {
+        TxnFlaw::RenewedLockUnchecked => Some(&[Puts, LockingScans, SlowTxns, Crashes]),
+        TxnFlaw::ImportNotedByCaller => Some(&[Gets, Scans, Deletes, Imports, Disconnects]),
+        TxnFlaw::RollbackReplacesRecord => Some(&[
+            Gets,
+            Puts,
+            Deletes,
+            Inserts,
+            Settles,
+            EqualTimestamps,
+            Gc,
+            Disconnects,
+            Crashes,
+        ]),
+        _ => None,
+    }
 }
 
-/// Runs seeds until each bug is found; `KIVA_FLAW` selects a single bug. `choose` returns the
-/// workload of a bug and a seed, with its seconds of faults.
+/// Finds bugs with ordinary workloads. `choose` returns the workload of a bug and a seed, with its
+/// seconds of faults.
 fn find_bugs<F: SeededBug + Copy>(flaws: &[F], choose: impl Fn(F, u64) -> (WorkloadKind, u64)) {
+    search(flaws, |flaw, seed, plant| {
+        let (kind, seconds) = choose(flaw, seed);
+        simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::with_limit(0), plant)
+            .map_err(|failure| RunFailure(format!("{}: {failure}", kind.name())))
+    });
+}
+
+/// Runs seeds until each bug is found; `KIVA_FLAW` selects a single bug. `run_seed` also gets a
+/// function that plants the bug.
+fn search<F: SeededBug + Copy>(
+    flaws: &[F],
+    run_seed: impl Fn(F, u64, &dyn Fn(&mut SimConfig)) -> Result<RunSummary, RunFailure>,
+) {
     std::panic::set_hook(Box::new(|_| {}));
     let chosen = std::env::var("KIVA_FLAW").ok();
     let is_chosen = |flaw: &&F| chosen.as_ref().is_none_or(|name| *name == format!("{flaw:?}"));
     let mut missed = Vec::new();
     for &flaw in flaws.iter().filter(is_chosen) {
         let run = |seed, bug: Option<&dyn SeededBug>| {
-            let (kind, seconds) = choose(flaw, seed);
-            failure(bug, seed, kind, seconds)
+            let result = run_seed(flaw, seed, &|config| {
+                bug.inspect(|bug| bug.plant(config));
+            });
+            kiva_txn::flaw::plant(SeededFlaws::NONE);
+            Some(format!("seed {seed}, {}", result.err()?.0.lines().next().unwrap_or_default()))
         };
         let found = (0..SEEDS_MAX).find_map(|seed| Some((seed, run(seed, Some(&flaw))?)));
         let verdict = found.ok_or("not found".to_owned()).and_then(|(seed, failure)| {
@@ -116,11 +137,16 @@ fn every_seeded_bug_of_stores_is_found() {
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_transactions_is_found() {
-    // This bug needs a message that arrives at one specific moment; the exhaustive test of two
-    // transactions finds it.
-    let flaws =
-        TxnFlaw::ALL.iter().copied().filter(|flaw| *flaw != TxnFlaw::CheckedSecondaryNotRolledBack);
-    find_bugs(&flaws.collect::<Vec<_>>(), |flaw, _| {
+    // These need a message that arrives at one specific moment. Only their witnesses find them.
+    let stepped = [TxnFlaw::CheckedSecondaryNotRolledBack, TxnFlaw::FallbackIgnoresAsyncLocks];
+    let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
+    let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
+    search(&rare, |flaw, seed, plant| {
+        let none = SwarmFeatures { enabled: Default::default(), ..SwarmFeatures::of_seed(seed) };
+        let features = none.with(swarm_features(flaw).unwrap_or_default());
+        simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::with_limit(0), plant)
+    });
+    find_bugs(&common, |flaw, _| {
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
             TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
@@ -133,15 +159,11 @@ fn every_seeded_bug_of_transactions_is_found() {
             | TxnFlaw::AtomicIgnoresRollback
             | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,
             TxnFlaw::ReservationsIgnored => WorkloadKind::Rivals,
-            TxnFlaw::RenewedLockUnchecked
-            | TxnFlaw::LockExcusesConflict
+            TxnFlaw::LockExcusesConflict
             | TxnFlaw::AtomicIgnoresRead
             | TxnFlaw::FallbackForEveryClient
-            | TxnFlaw::RollbackReplacesRecord
-            | TxnFlaw::ImportNotedByCaller
             | TxnFlaw::CommitWaitGivesUp
             | TxnFlaw::ReservationRefusesAll
-            | TxnFlaw::FallbackIgnoresAsyncLocks
             | TxnFlaw::RepetitionSoughtTooLate
             | TxnFlaw::ResumedCommitFailsAlone => WorkloadKind::Swarm,
             _ => WorkloadKind::Bank,
