@@ -52,7 +52,8 @@ pub fn find_old_values(
             Some((_, old)) => reader.value_of_write(key, &old)?,
             None => None,
         };
-        if value.is_none() && newest.kind == WriteKind::Delete {
+        // A later delete may have calculated a timestamp above the commit of the flashback.
+        if value.is_none() && newest.kind == WriteKind::Delete && commit_ts <= request.start_ts {
             return Ok(0);
         }
         let size = key.as_bytes().len() + value.as_ref().map_or(0, Bytes::len);

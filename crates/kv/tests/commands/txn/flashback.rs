@@ -90,6 +90,16 @@ fn an_older_transaction_commits_above_the_flashback_that_it_has_outlasted() {
 }
 
 #[test]
+fn a_flashback_does_not_rely_on_a_delete_above_its_commit() {
+    let mut store = Store::new();
+    set(&store, 30, &[("k", Some("3"))]);
+    set(&store, COMMIT_TS.0 + 5, &[("k", None)]);
+    prepare(&mut store, &request()).unwrap();
+    finish(&mut store, &request()).unwrap();
+    assert_eq!(get(&store, "k", COMMIT_TS.0), Ok(None));
+}
+
+#[test]
 fn a_prepared_region_serves_only_older_reads_and_status_checks() {
     let mut store = Store::new();
     set(&store, 30, &[("k", Some("3"))]);
