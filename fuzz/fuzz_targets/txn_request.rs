@@ -2,7 +2,8 @@
 //! must survive a round trip.
 #![no_main]
 
-use kiva_server_txn::{check_json, token};
+use kiva_server_txn::check_json;
+use kiva_txn_service::token;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -1,18 +1,16 @@
 //! Limits that all runtimes of a server share, and the sender of a call.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::http::Extensions;
 use kiva_base::clock::with_timeout;
-use kiva_base::{IgnorePoison, Timestamp};
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::memory::call::CallMemory;
+use kiva_txn_service::{SeenCommits, TxnError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::error::TxnError;
-use crate::limits::{CALL_MEMORY, MEMORY_WAIT_MAX, RECENT_COMMITS_MAX, WATCHES_MAX};
+use crate::limits::{CALL_MEMORY, MEMORY_WAIT_MAX, WATCHES_MAX};
 
 /// Context of a call, from the port that has received it.
 pub(crate) struct CallOrigin {
@@ -34,7 +32,7 @@ pub(crate) struct ServerLimits {
     pub(crate) reads: CallBudget,
     pub(crate) commits: CallBudget,
     watches: Arc<Semaphore>,
-    recent: Mutex<RecentCommits>,
+    pub(crate) seen_commits: SeenCommits,
 }
 
 /// Memory for calls in progress.
@@ -43,20 +41,13 @@ pub(crate) struct CallBudget {
     size: u32,
 }
 
-/// Start timestamps of the last commits. Invariant: both fields have the same ones.
-#[derive(Default)]
-struct RecentCommits {
-    by_arrival: VecDeque<Timestamp>,
-    all: BTreeSet<Timestamp>,
-}
-
 impl ServerLimits {
     pub(crate) fn new(memory: usize) -> Self {
         Self {
             reads: CallBudget::new(memory),
             commits: CallBudget::new(memory),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
-            recent: Mutex::default(),
+            seen_commits: SeenCommits::default(),
         }
     }
 
@@ -68,27 +59,6 @@ impl ServerLimits {
                  and wider ranges"
             ))
         })
-    }
-
-    /// Refuses the second commit of a transaction. Stores tell transactions apart by their start
-    /// timestamps, so they would acknowledge other writes as a repetition.
-    pub(crate) fn admit_once(&self, start_ts: Timestamp) -> Result<(), TxnError> {
-        let mut recent = self.recent.lock().ignore_poison();
-        if !recent.all.insert(start_ts) {
-            // Any other error would claim that the transaction is not committed.
-            return Err(TxnError::Unknown(format!(
-                "transaction {} was sent to `commit` before: ask `settle` for its outcome, and \
-                 use a new `start_ts` for other writes",
-                start_ts.0
-            )));
-        }
-        if recent.by_arrival.len() == RECENT_COMMITS_MAX
-            && let Some(oldest) = recent.by_arrival.pop_front()
-        {
-            recent.all.remove(&oldest);
-        }
-        recent.by_arrival.push_back(start_ts);
-        Ok(())
     }
 }
 

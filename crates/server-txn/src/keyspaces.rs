@@ -8,8 +8,8 @@ use kiva_base::{EncodedKey, IgnorePoison, Key};
 use kiva_client::{ApiVersion, Client, ConnectError, KeyMode, Options, Ports};
 use kiva_net::Dialer;
 use kiva_server_rpc::runtime::random_seed;
+use kiva_txn_service::TxnError;
 
-use crate::error::TxnError;
 use crate::limits::{KEYSPACE_NAME_SIZE_MAX, KEYSPACES_MAX};
 
 const NO_STORES: &str = "this server has only etcd's API, and no stores: transactions need `kiva \

@@ -1,6 +1,6 @@
 //! Transactions and the change feed as a service, for languages without a client library.
 //!
-//! The service runs `kiva-client` inside a store or a scheduler member:
+//! The service runs [`kiva_txn_service`] with a client inside a store or a scheduler member:
 //!
 //! ```text
 //!  grpc ─┐                 ┌─ wire      validates
@@ -8,22 +8,16 @@
 //!  json ─┘   and its watch └─ keyspaces has the clients ──▶ scheduler, stores
 //! ```
 //!
-//! A server keeps no transaction. The caller buffers its writes and remembers its reads, and sends
-//! both with the commit. Its place among rivals travels in a [`token`].
-//!
 //! Invariants:
 //!
 //! - The inner client has the rights of a node, so no key reaches it before `rights` has seen it.
 //! - A commit that has begun runs to its end, whatever its caller does.
-//! - Only [`TxnError::Unknown`] leaves the outcome of a commit open.
 
 mod admission;
-mod error;
 mod keyspaces;
 pub mod limits;
 mod rights;
 mod service;
-pub mod token;
 mod wire;
 
 use std::sync::Arc;
@@ -31,7 +25,6 @@ use std::sync::Arc;
 use kiva_server_rpc::runtime::{PortService, Shutdown};
 
 use admission::ServerLimits;
-pub use error::TxnError;
 pub use keyspaces::ClusterAccess;
 use keyspaces::Keyspaces;
 pub use service::json::check_json;

@@ -9,10 +9,9 @@ use kiva_base::key::prefix_end;
 use kiva_base::{Key, KeyRange};
 use kiva_client::Priority;
 use kiva_server_rpc::access::{AccessDenied, Caller, audit};
+use kiva_txn_service::{KeyWrite, TxnError, ValidCommit};
 
-use crate::error::TxnError;
 use crate::keyspaces::Keyspace;
-use crate::wire::{KeyWrite, ValidCommit};
 
 /// Rights of a user who is no administrator, on the keys of one keyspace.
 pub(crate) struct KeyRights<'a> {

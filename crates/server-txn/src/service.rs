@@ -1,30 +1,27 @@
 //! Methods of the service, on protobuf messages. Each validates its request, checks the caller's
-//! rights, waits for its memory, and calls the client.
+//! rights, waits for its memory, and executes it.
 
 mod commit;
 pub(crate) mod grpc;
 pub(crate) mod json;
-mod scan;
 mod watch;
 
 use std::sync::Arc;
 
 use kiva_auth::Permission::{Read, Write};
-use kiva_base::Timestamp;
-use kiva_client::{Client, IsolationLevel, KvPair, Snapshot};
+use kiva_client::KvPair;
 use kiva_proto::kivatxnpb::{
-    BeginRequest, BeginResponse, GetRequest, GetResponse, Pair, SettleRequest, SettleResponse,
+    BeginRequest, BeginResponse, GetRequest, GetResponse, Pair, ScanRequest, ScanResponse,
+    SettleRequest, SettleResponse,
 };
 use kiva_server_rpc::grpc::FIELD_MEMORY;
 use kiva_server_rpc::runtime::Shutdown;
+use kiva_txn_service::{ReadPairs, TxnError, begin};
 use prost::Message;
 
 use crate::admission::{CallOrigin, ServerLimits};
-use crate::error::TxnError;
 use crate::keyspaces::{Keyspace, Keyspaces};
-use crate::limits::GET_SIZE_MAX;
-use crate::rights;
-use crate::wire::{self, ValidGet, ValidSettle};
+use crate::{rights, wire};
 
 /// Service on one runtime.
 pub(crate) struct TxnService {
@@ -41,15 +38,9 @@ impl TxnService {
     ) -> Result<BeginResponse, TxnError> {
         let priority = wire::priority(&request.retry)?;
         let keyspace = self.keyspace(&request.keyspace).await?;
-        let client = &keyspace.client;
         let caller = origin.caller.as_ref();
-        let start_ts = match priority.filter(|it| rights::may_reserve(caller, &keyspace, it)) {
-            Some(priority) => {
-                let turn = client.begin_with_priority(IsolationLevel::Snapshot, &priority);
-                self.until_shutdown(turn).await?.start_ts()
-            }
-            None => self.until_shutdown(client.timestamp()).await?,
-        };
+        let priority = priority.filter(|it| rights::may_reserve(caller, &keyspace, it));
+        let start_ts = self.until_shutdown(begin(&keyspace.client, priority)).await?;
         Ok(BeginResponse { start_ts: start_ts.0 })
     }
 
@@ -60,20 +51,29 @@ impl TxnService {
     ) -> Result<GetResponse, TxnError> {
         let size = request.encoded_len() + request.keys.len() * FIELD_MEMORY;
         let keyspace = self.keyspace(&request.keyspace).await?;
-        let ValidGet { start_ts, keys } = ValidGet::decode(request)?;
+        let get = wire::get(request)?;
         rights::check(origin.caller.as_ref(), &keyspace, "Txn.Get", |rights| {
-            keys.iter().try_for_each(|key| rights.key(Read, key))
+            get.keys.iter().try_for_each(|key| rights.key(Read, key))
         })?;
         let _memory = self.limits.reads.admit(&origin, size).await?;
-        let snapshot = self.snapshot(&keyspace.client, start_ts).await?;
-        let pairs = self.until_shutdown(snapshot.batch_get_within(keys, GET_SIZE_MAX)).await?;
-        // A repeated key is read once, but sent each time.
-        if pairs.iter().map(pair_size).sum::<usize>() > GET_SIZE_MAX {
-            return Err(TxnError::TooLarge(format!(
-                "the response exceeds the limit of {GET_SIZE_MAX} bytes: request fewer keys"
-            )));
-        }
-        Ok(GetResponse { start_ts: snapshot.version().0, pairs: encode_pairs(pairs) })
+        let read = self.until_shutdown(get.execute(&keyspace.client)).await?;
+        Ok(GetResponse { start_ts: read.start_ts.0, pairs: encode_pairs(read.pairs) })
+    }
+
+    pub(crate) async fn scan(
+        &self,
+        origin: CallOrigin,
+        request: ScanRequest,
+    ) -> Result<ScanResponse, TxnError> {
+        let size = request.encoded_len();
+        let keyspace = self.keyspace(&request.keyspace).await?;
+        let scan = wire::scan(request)?;
+        let caller = origin.caller.as_ref();
+        rights::check(caller, &keyspace, "Txn.Scan", |rights| rights.range(Read, &scan.range))?;
+        let _memory = self.limits.reads.admit(&origin, size).await?;
+        let ReadPairs { start_ts, pairs, more } =
+            self.until_shutdown(scan.execute(&keyspace.client)).await?;
+        Ok(ScanResponse { start_ts: start_ts.0, pairs: encode_pairs(pairs), more })
     }
 
     pub(crate) async fn settle(
@@ -82,10 +82,10 @@ impl TxnService {
         request: SettleRequest,
     ) -> Result<SettleResponse, TxnError> {
         let keyspace = self.keyspace(&request.keyspace).await?;
-        let ValidSettle { start_ts, key } = ValidSettle::decode(request)?;
+        let settle = wire::settle(request)?;
         let caller = origin.caller.as_ref();
-        rights::check(caller, &keyspace, "Txn.Settle", |rights| rights.key(Write, &key))?;
-        let commit_ts = self.until_shutdown(keyspace.client.settle(start_ts, key)).await?;
+        rights::check(caller, &keyspace, "Txn.Settle", |rights| rights.key(Write, &settle.key))?;
+        let commit_ts = self.until_shutdown(settle.execute(&keyspace.client)).await?;
         Ok(SettleResponse {
             committed: commit_ts.is_some(),
             commit_ts: commit_ts.unwrap_or_default().0,
@@ -94,18 +94,6 @@ impl TxnService {
 
     async fn keyspace(&self, name: &str) -> Result<Keyspace, TxnError> {
         self.until_shutdown(self.keyspaces.get(name)).await
-    }
-
-    /// Returns the snapshot at `start_ts`, or at a new timestamp.
-    async fn snapshot(
-        &self,
-        client: &Client,
-        start_ts: Option<Timestamp>,
-    ) -> Result<Snapshot, TxnError> {
-        Ok(client.snapshot(match start_ts {
-            Some(start_ts) => start_ts,
-            None => self.until_shutdown(client.timestamp()).await?,
-        }))
     }
 
     /// Runs a step that can be dropped at any point. Its retries would hold up a shutdown, because
@@ -120,10 +108,6 @@ impl TxnService {
             () = async { self.shutdown.clone().requested().await } => Err(TxnError::stopping()),
         }
     }
-}
-
-fn pair_size(pair: &KvPair) -> usize {
-    pair.key.0.len() + pair.value.len()
 }
 
 fn encode_pairs(pairs: impl IntoIterator<Item = KvPair>) -> Vec<Pair> {

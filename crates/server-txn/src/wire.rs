@@ -2,55 +2,16 @@
 
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, Order, Timestamp};
-use kiva_client::{Priority, Transaction};
+use kiva_client::Priority;
 use kiva_kv::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use kiva_proto::kivatxnpb::mutation::Op;
 use kiva_proto::kivatxnpb::{
     CommitRequest, GetRequest, Mutation, Range, ScanRequest, SettleRequest, WatchRequest,
 };
+use kiva_txn_service::limits::PAGE_PAIRS_MAX;
+use kiva_txn_service::{KeyWrite, TxnError, ValidCommit, ValidGet, ValidScan, ValidSettle, token};
 
-use crate::error::TxnError;
-use crate::limits::{BOUND_SIZE_MAX, PAGE_PAIRS_MAX};
-use crate::token;
-
-/// Valid get. Without a timestamp it takes a new one.
-pub(crate) struct ValidGet {
-    pub(crate) start_ts: Option<Timestamp>,
-    pub(crate) keys: Vec<Key>,
-}
-
-/// Valid scan. Its limit is at least one.
-pub(crate) struct ValidScan {
-    pub(crate) start_ts: Option<Timestamp>,
-    pub(crate) range: KeyRange,
-    pub(crate) limit: usize,
-    pub(crate) order: Order,
-}
-
-/// Valid commit. It has reads only if it has a start timestamp.
-pub(crate) struct ValidCommit {
-    pub(crate) start_ts: Option<Timestamp>,
-    pub(crate) writes: Vec<(Key, KeyWrite)>,
-    pub(crate) read_keys: Vec<Key>,
-    pub(crate) read_ranges: Vec<KeyRange>,
-    pub(crate) scanned: Vec<KeyRange>,
-}
-
-/// Effect of a mutation on its key.
-pub(crate) enum KeyWrite {
-    Put(Bytes),
-    Delete,
-    Add(i64),
-    Min(i64),
-    Max(i64),
-    PutCommitTs,
-}
-
-/// Valid question for an outcome.
-pub(crate) struct ValidSettle {
-    pub(crate) start_ts: Timestamp,
-    pub(crate) key: Key,
-}
+use crate::limits::BOUND_SIZE_MAX;
 
 /// Valid start of a watch.
 pub(crate) struct ValidWatch {
@@ -60,87 +21,49 @@ pub(crate) struct ValidWatch {
     pub(crate) with_old_values: bool,
 }
 
-impl ValidGet {
-    pub(crate) fn decode(request: GetRequest) -> Result<Self, TxnError> {
-        Ok(Self { start_ts: timestamp(request.start_ts)?, keys: all(request.keys, key)? })
-    }
+pub(crate) fn get(request: GetRequest) -> Result<ValidGet, TxnError> {
+    Ok(ValidGet { start_ts: timestamp(request.start_ts)?, keys: all(request.keys, key)? })
 }
 
-impl ValidScan {
-    pub(crate) fn decode(request: ScanRequest) -> Result<Self, TxnError> {
-        Ok(Self {
-            start_ts: timestamp(request.start_ts)?,
-            range: required_range(request.range)?,
-            limit: match request.limit {
-                0 => PAGE_PAIRS_MAX,
-                limit => PAGE_PAIRS_MAX.min(limit as usize),
-            },
-            order: if request.reverse { Order::Reverse } else { Order::Forward },
-        })
-    }
+pub(crate) fn scan(request: ScanRequest) -> Result<ValidScan, TxnError> {
+    Ok(ValidScan {
+        start_ts: timestamp(request.start_ts)?,
+        range: required_range(request.range)?,
+        limit: match request.limit {
+            0 => PAGE_PAIRS_MAX,
+            limit => PAGE_PAIRS_MAX.min(limit as usize),
+        },
+        order: if request.reverse { Order::Reverse } else { Order::Forward },
+    })
 }
 
-impl ValidCommit {
-    pub(crate) fn decode(request: CommitRequest) -> Result<Self, TxnError> {
-        let commit = Self {
-            start_ts: timestamp(request.start_ts)?,
-            writes: all(request.mutations, write)?,
-            read_keys: all(request.read_keys, key)?,
-            read_ranges: all(request.read_ranges, range)?,
-            scanned: all(request.scanned, range)?,
-        };
-        if commit.has_reads() && commit.start_ts.is_none() {
-            return Err(TxnError::invalid("a commit with reads needs the `start_ts` of the reads"));
-        }
-        Ok(commit)
+pub(crate) fn commit(request: CommitRequest) -> Result<ValidCommit, TxnError> {
+    let commit = ValidCommit {
+        start_ts: timestamp(request.start_ts)?,
+        writes: all(request.mutations, write)?,
+        read_keys: all(request.read_keys, key)?,
+        read_ranges: all(request.read_ranges, range)?,
+        scanned: all(request.scanned, range)?,
+    };
+    if commit.has_reads() && commit.start_ts.is_none() {
+        return Err(TxnError::invalid("a commit with reads needs the `start_ts` of the reads"));
     }
-
-    pub(crate) fn has_reads(&self) -> bool {
-        !self.read_keys.is_empty() || !self.read_ranges.is_empty()
-    }
-
-    /// Repeats in `txn` what the caller has done.
-    pub(crate) fn replay(&self, txn: &mut Transaction) {
-        for key in &self.read_keys {
-            txn.add_read_key(key.clone());
-        }
-        for range in &self.read_ranges {
-            txn.add_read_range(range.clone());
-        }
-        for range in &self.scanned {
-            txn.add_requested_range(range.clone());
-        }
-        for (key, write) in &self.writes {
-            let key = key.clone();
-            match write {
-                KeyWrite::Put(value) => txn.put(key, value.clone()),
-                KeyWrite::Delete => txn.delete(key),
-                KeyWrite::Add(operand) => txn.add(key, *operand),
-                KeyWrite::Min(operand) => txn.min(key, *operand),
-                KeyWrite::Max(operand) => txn.max(key, *operand),
-                KeyWrite::PutCommitTs => txn.put_commit_ts(key),
-            }
-        }
-    }
+    Ok(commit)
 }
 
-impl ValidSettle {
-    pub(crate) fn decode(request: SettleRequest) -> Result<Self, TxnError> {
-        let missing = || TxnError::invalid("`settle` needs the `start_ts` of the transaction");
-        let start_ts = timestamp(request.start_ts)?.ok_or_else(missing)?;
-        Ok(Self { start_ts, key: key(request.key)? })
-    }
+pub(crate) fn settle(request: SettleRequest) -> Result<ValidSettle, TxnError> {
+    let missing = || TxnError::invalid("`settle` needs the `start_ts` of the transaction");
+    let start_ts = timestamp(request.start_ts)?.ok_or_else(missing)?;
+    Ok(ValidSettle { start_ts, key: key(request.key)? })
 }
 
-impl ValidWatch {
-    pub(crate) fn decode(request: WatchRequest) -> Result<Self, TxnError> {
-        Ok(Self {
-            range: required_range(request.range)?,
-            after: timestamp(request.after)?,
-            with_snapshot: request.snapshot,
-            with_old_values: request.old_values,
-        })
-    }
+pub(crate) fn watch(request: WatchRequest) -> Result<ValidWatch, TxnError> {
+    Ok(ValidWatch {
+        range: required_range(request.range)?,
+        after: timestamp(request.after)?,
+        with_snapshot: request.snapshot,
+        with_old_values: request.old_values,
+    })
 }
 
 /// Decodes the token of a request, if it has one.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use kiva_base::{KeyRange, Timestamp, split_mix, successor};
 use kiva_client::Priority;
-use kiva_server_txn::limits::TOKEN_SIZE_MAX;
-use kiva_server_txn::{check_json, token};
+use kiva_server_txn::check_json;
+use kiva_txn_service::limits::TOKEN_SIZE_MAX;
+use kiva_txn_service::token;
 
 /// Damaged copies of each valid input.
 const MUTATIONS: usize = 3_000;

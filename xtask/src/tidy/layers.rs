@@ -44,7 +44,8 @@ const TABLE: &[Row] = &[
     row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
     row("backup", "base client"),
-    row("server-txn", "base proto net auth kv client server-rpc"),
+    row("txn-service", "base client"),
+    row("server-txn", "base proto net auth kv client txn-service server-rpc"),
     row(
         "server-etcd",
         "base proto metrics net api engine raftlog raftstore scheduler etcd control server-rpc \

@@ -14,11 +14,20 @@ use kiva_proto::kivatxnpb::{
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::grpc::gateway::TXN_GRPC_PREFIX;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
+use kiva_txn_service::TxnError;
 use tonic::codegen::{BoxStream, Service};
-use tonic::{Request, Response, Status};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Request, Response, Status};
 
 use crate::admission::CallOrigin;
 use crate::service::TxnService;
+
+/// Trailer with the [name](TxnError::name) of an error. It tells the errors of the service from
+/// those of the connection, which have the same status codes.
+const CODE_TRAILER: &str = "kiva-code";
+
+/// Trailer with the token of a conflict.
+const RETRY_TRAILER: &str = "kiva-retry-bin";
 
 struct GrpcTxn(Arc<TxnService>);
 
@@ -41,31 +50,53 @@ fn origin<T>(request: &Request<T>) -> CallOrigin {
     CallOrigin::of(request.extensions())
 }
 
+fn respond<T>(result: Result<T, TxnError>) -> Served<T> {
+    result.map(Response::new).map_err(status)
+}
+
+fn status(error: TxnError) -> Status {
+    let mut trailers = MetadataMap::new();
+    trailers.insert(CODE_TRAILER, MetadataValue::from_static(error.name()));
+    let code = match &error {
+        TxnError::Conflict { retry, .. } => {
+            trailers.insert_bin(RETRY_TRAILER, MetadataValue::from_bytes(retry));
+            Code::Aborted
+        }
+        TxnError::Unknown(_) => Code::Unknown,
+        TxnError::Unavailable(_) => Code::Unavailable,
+        TxnError::Invalid(_) => Code::InvalidArgument,
+        TxnError::Denied(_) => Code::PermissionDenied,
+        TxnError::TooOld(_) => Code::OutOfRange,
+        TxnError::TooLarge(_) => Code::ResourceExhausted,
+    };
+    Status::with_metadata(code, error.to_string(), trailers)
+}
+
 #[tonic::async_trait]
 impl Txn for GrpcTxn {
     async fn begin(&self, request: Request<BeginRequest>) -> Served<BeginResponse> {
-        Ok(Response::new(self.0.begin(origin(&request), request.into_inner()).await?))
+        respond(self.0.begin(origin(&request), request.into_inner()).await)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Served<GetResponse> {
-        Ok(Response::new(self.0.get(origin(&request), request.into_inner()).await?))
+        respond(self.0.get(origin(&request), request.into_inner()).await)
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Served<ScanResponse> {
-        Ok(Response::new(self.0.scan(origin(&request), request.into_inner()).await?))
+        respond(self.0.scan(origin(&request), request.into_inner()).await)
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Served<CommitResponse> {
-        Ok(Response::new(self.0.commit(origin(&request), request.into_inner()).await?))
+        respond(self.0.commit(origin(&request), request.into_inner()).await)
     }
 
     async fn settle(&self, request: Request<SettleRequest>) -> Served<SettleResponse> {
-        Ok(Response::new(self.0.settle(origin(&request), request.into_inner()).await?))
+        respond(self.0.settle(origin(&request), request.into_inner()).await)
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Served<BoxStream<WatchResponse>> {
-        let events = self.0.watch(origin(&request), request.into_inner()).await?;
+        let events = self.0.watch(origin(&request), request.into_inner()).await.map_err(status)?;
         let responses = events.map_ok(|event| WatchResponse { event: Some(event) });
-        Ok(Response::new(responses.map_err(Status::from).boxed()))
+        Ok(Response::new(responses.map_err(status).boxed()))
     }
 }

@@ -19,11 +19,11 @@ use kiva_proto::kivatxnpb::watch_response::Event;
 use kiva_server_rpc::grpc::FIELD_MEMORY;
 use kiva_server_rpc::grpc::gateway::{TXN_JSON_PREFIX, txn_method};
 use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
+use kiva_txn_service::TxnError;
 
 use crate::admission::CallOrigin;
-use crate::error::TxnError;
 use crate::service::TxnService;
-use crate::wire::{self, ValidCommit, ValidGet, ValidScan, ValidSettle, ValidWatch};
+use crate::wire;
 use decode::JsonCall;
 use encode::EventFormat;
 
@@ -43,11 +43,11 @@ pub fn check_json(method: &str, body: &[u8]) -> Result<(), TxnError> {
     decode::count_fields(body)?;
     match decode::call(method, body)?.0 {
         JsonCall::Begin(it) => wire::priority(&it.retry).map(drop),
-        JsonCall::Get(it) => ValidGet::decode(it).map(drop),
-        JsonCall::Scan(it) => ValidScan::decode(it).map(drop),
-        JsonCall::Commit(it) => wire::priority(&it.retry).and(ValidCommit::decode(it)).map(drop),
-        JsonCall::Settle(it) => ValidSettle::decode(it).map(drop),
-        JsonCall::Watch(it) => ValidWatch::decode(it).map(drop),
+        JsonCall::Get(it) => wire::get(it).map(drop),
+        JsonCall::Scan(it) => wire::scan(it).map(drop),
+        JsonCall::Commit(it) => wire::priority(&it.retry).and(wire::commit(it)).map(drop),
+        JsonCall::Settle(it) => wire::settle(it).map(drop),
+        JsonCall::Watch(it) => wire::watch(it).map(drop),
     }
 }
 
@@ -129,5 +129,14 @@ fn lines(events: BoxStream<'static, Result<Event, TxnError>>, format: EventForma
 }
 
 fn refusal(error: &TxnError) -> Response {
-    (error.http_status(), [(CONTENT_TYPE, JSON)], encode::error(error)).into_response()
+    let status = match error {
+        TxnError::Conflict { .. } => StatusCode::CONFLICT,
+        TxnError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
+        TxnError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        TxnError::Invalid(_) => StatusCode::BAD_REQUEST,
+        TxnError::Denied(_) => StatusCode::FORBIDDEN,
+        TxnError::TooOld(_) => StatusCode::GONE,
+        TxnError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+    };
+    (status, [(CONTENT_TYPE, JSON)], encode::error(error)).into_response()
 }

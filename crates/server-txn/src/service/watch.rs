@@ -13,15 +13,15 @@ use kiva_proto::kivatxnpb::{self as message, WatchRequest};
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::runtime::Shutdown;
+use kiva_txn_service::{TxnError, pair_size};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{TxnService, encode_pairs, pair_size};
+use super::{TxnService, encode_pairs};
 use crate::admission::CallOrigin;
-use crate::error::TxnError;
 use crate::keyspaces::Keyspace;
 use crate::limits::{SNAPSHOT_EVENT_SIZE_MAX, WATCH_BUFFER_SIZE, WATCH_IDLE_INTERVAL};
 use crate::rights;
-use crate::wire::ValidWatch;
+use crate::wire::{self, ValidWatch};
 
 /// Running watch.
 struct ServedWatch {
@@ -50,8 +50,7 @@ impl TxnService {
         request: WatchRequest,
     ) -> Result<BoxStream<'static, Result<Event, TxnError>>, TxnError> {
         let keyspace = self.keyspace(&request.keyspace).await?;
-        let ValidWatch { range, after, with_snapshot, with_old_values } =
-            ValidWatch::decode(request)?;
+        let ValidWatch { range, after, with_snapshot, with_old_values } = wire::watch(request)?;
         let mut builder = keyspace.client.watch(range.clone());
         let access = WatchAccess { caller: origin.caller, keyspace, range };
         access.check()?;

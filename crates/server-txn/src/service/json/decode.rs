@@ -10,11 +10,11 @@ use kiva_proto::kivatxnpb::{
 };
 use kiva_server_rpc::grpc::FIELDS_MAX;
 use kiva_server_rpc::memory::request::too_many_fields;
+use kiva_txn_service::TxnError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::scalars::{JsonInteger, KeyEncoding, decode_token};
-use crate::error::TxnError;
 use crate::limits::PARSER_MESSAGE_CHARS_MAX;
 use crate::wire::wrong_arguments;
 

@@ -4,10 +4,10 @@ use kiva_proto::kivatxnpb::watch_response::Event;
 use kiva_proto::kivatxnpb::{
     BeginResponse, Change, CommitResponse, GetResponse, Pair, ScanResponse, SettleResponse,
 };
+use kiva_txn_service::TxnError;
 use serde_json::{Value, json};
 
 use super::scalars::{KeyEncoding, encode_token};
-use crate::error::TxnError;
 
 /// Form of the lines of a watch.
 #[derive(Clone, Copy)]

@@ -5,10 +5,9 @@ use std::fmt;
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use kiva_txn_service::TxnError;
+use kiva_txn_service::token::bad_token;
 use serde::de::{self, Deserialize, Deserializer, Visitor};
-
-use crate::error::TxnError;
-use crate::token::bad_token;
 
 /// Form of all keys and values of a request and its response.
 #[derive(Clone, Copy, Default, serde::Deserialize)]

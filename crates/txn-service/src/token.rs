@@ -55,7 +55,8 @@ pub fn decode(token: &[u8]) -> Result<Priority, TxnError> {
     try_decode(token).ok_or_else(bad_token)
 }
 
-pub(crate) fn bad_token() -> TxnError {
+/// Returns the error for bytes that are no token.
+pub fn bad_token() -> TxnError {
     TxnError::invalid("`retry` is no token of a conflict: pass it on unchanged, or leave it out")
 }
 

@@ -1,18 +1,8 @@
 //! Errors of the service, by what the caller does next.
 
-use axum::http::StatusCode;
 use bytes::Bytes;
 use kiva_base::{KeyError, RegionError};
 use kiva_client::{CommitError, ConnectError, FeedError, SchedulerError, TxnReadError};
-use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::{Code, Status};
-
-/// Trailer with the [name](TxnError::name) of an error. It tells the errors of the service from
-/// those of the connection, which have the same status codes.
-const CODE_TRAILER: &str = "kiva-code";
-
-/// Trailer with the token of a conflict.
-const RETRY_TRAILER: &str = "kiva-retry-bin";
 
 /// Error of a call. Only [`Self::Unknown`] can mean that a transaction is committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,11 +36,13 @@ pub enum TxnError {
 }
 
 impl TxnError {
-    pub(crate) fn invalid(reason: impl Into<String>) -> Self {
+    /// Creates the error for a wrong request.
+    pub fn invalid(reason: impl Into<String>) -> Self {
         Self::Invalid(reason.into())
     }
 
-    pub(crate) fn stopping() -> Self {
+    /// Creates the error of a server that shuts down.
+    pub fn stopping() -> Self {
         Self::Unavailable("the server is stopping: use another one".into())
     }
 
@@ -91,39 +83,15 @@ impl TxnError {
 
     /// Returns the name by which callers tell errors apart.
     pub fn name(&self) -> &'static str {
-        self.codes().0
-    }
-
-    pub(crate) fn http_status(&self) -> StatusCode {
-        self.codes().1
-    }
-
-    fn codes(&self) -> (&'static str, StatusCode, Code) {
         match self {
-            Self::Conflict { .. } => ("conflict", StatusCode::CONFLICT, Code::Aborted),
-            Self::Unknown(_) => ("unknown", StatusCode::GATEWAY_TIMEOUT, Code::Unknown),
-            Self::Unavailable(_) => {
-                ("unavailable", StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
-            }
-            Self::Invalid(_) => ("invalid", StatusCode::BAD_REQUEST, Code::InvalidArgument),
-            Self::Denied(_) => ("denied", StatusCode::FORBIDDEN, Code::PermissionDenied),
-            Self::TooOld(_) => ("too_old", StatusCode::GONE, Code::OutOfRange),
-            Self::TooLarge(_) => {
-                ("too_large", StatusCode::PAYLOAD_TOO_LARGE, Code::ResourceExhausted)
-            }
+            Self::Conflict { .. } => "conflict",
+            Self::Unknown(_) => "unknown",
+            Self::Unavailable(_) => "unavailable",
+            Self::Invalid(_) => "invalid",
+            Self::Denied(_) => "denied",
+            Self::TooOld(_) => "too_old",
+            Self::TooLarge(_) => "too_large",
         }
-    }
-}
-
-impl From<TxnError> for Status {
-    fn from(error: TxnError) -> Self {
-        let (name, _, code) = error.codes();
-        let mut trailers = MetadataMap::new();
-        trailers.insert(CODE_TRAILER, MetadataValue::from_static(name));
-        if let TxnError::Conflict { retry, .. } = &error {
-            trailers.insert_bin(RETRY_TRAILER, MetadataValue::from_bytes(retry));
-        }
-        Self::with_metadata(code, error.to_string(), trailers)
     }
 }
 

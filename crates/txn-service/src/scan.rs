@@ -1,17 +1,23 @@
 //! Pages of scans, bounded in pairs and in bytes.
 
-use kiva_auth::Permission::Read;
-use kiva_base::{KeyRange, Order};
-use kiva_client::{KvPair, Snapshot, TxnReadError};
-use kiva_proto::kivatxnpb::{ScanRequest, ScanResponse};
-use prost::Message;
+use kiva_base::{KeyRange, Order, Timestamp};
+use kiva_client::{Client, KvPair, Snapshot, TxnReadError};
 
-use super::{TxnService, encode_pairs, pair_size};
-use crate::admission::CallOrigin;
 use crate::error::TxnError;
 use crate::limits::{FIRST_BATCH_PAIRS, PAGE_SIZE_MAX, REVERSE_BATCH_PAIRS_MAX};
-use crate::rights;
-use crate::wire::ValidScan;
+use crate::read::{ReadPairs, pair_size, snapshot};
+
+/// Valid scan.
+pub struct ValidScan {
+    /// Timestamp to read at; `None` for a new one.
+    pub start_ts: Option<Timestamp>,
+    /// Keys to read.
+    pub range: KeyRange,
+    /// Most pairs of the page, at least one.
+    pub limit: usize,
+    /// Direction.
+    pub order: Order,
+}
 
 /// Page while it is filled. Invariant: a full page has a pair, after which the next one begins.
 struct PageBuilder {
@@ -21,28 +27,21 @@ struct PageBuilder {
     is_full: bool,
 }
 
-impl TxnService {
-    pub(crate) async fn scan(
-        &self,
-        origin: CallOrigin,
-        request: ScanRequest,
-    ) -> Result<ScanResponse, TxnError> {
-        let size = request.encoded_len();
-        let keyspace = self.keyspace(&request.keyspace).await?;
-        let ValidScan { start_ts, range, limit, order } = ValidScan::decode(request)?;
-        let caller = origin.caller.as_ref();
-        rights::check(caller, &keyspace, "Txn.Scan", |rights| rights.range(Read, &range))?;
-        let _memory = self.limits.reads.admit(&origin, size).await?;
-        let snapshot = self.snapshot(&keyspace.client, start_ts).await?;
+impl ValidScan {
+    /// Reads the first page.
+    pub async fn execute(self, client: &Client) -> Result<ReadPairs, TxnError> {
+        let Self { start_ts, range, limit, order } = self;
+        let snapshot = snapshot(client, start_ts).await?;
         let mut page = PageBuilder { pairs: Vec::new(), limit, size: 0, is_full: false };
         match order {
-            Order::Forward => self.until_shutdown(page.fill(&snapshot, range)).await?,
-            Order::Reverse => self.until_shutdown(page.fill_reverse(&snapshot, range)).await?,
+            Order::Forward => page.fill(&snapshot, range).await?,
+            Order::Reverse => page.fill_reverse(&snapshot, range).await?,
         }
-        let pairs = encode_pairs(page.pairs);
+        let pairs = page.pairs;
         // Nothing is below the empty key, but a range that ends there would be unbounded.
-        let is_at_end = order == Order::Reverse && pairs.last().is_some_and(|it| it.key.is_empty());
-        Ok(ScanResponse { start_ts: snapshot.version().0, pairs, more: page.is_full && !is_at_end })
+        let is_at_end =
+            order == Order::Reverse && pairs.last().is_some_and(|it| it.key.0.is_empty());
+        Ok(ReadPairs { start_ts: snapshot.version(), pairs, more: page.is_full && !is_at_end })
     }
 }
 
