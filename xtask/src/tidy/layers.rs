@@ -79,7 +79,7 @@ const TABLE: &[Row] = &[
     row(
         "testkit",
         "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \
-         status control backup",
+         status control backup txn-service",
     ),
 ];
 

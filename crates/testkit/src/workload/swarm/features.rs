@@ -46,8 +46,8 @@ pub enum SwarmFeature {
     GoClient,
     /// A model of Rust's `tikv-client`.
     RustClient,
-    /// Commits as the transaction service runs them, each on two servers.
-    RepeatedCommits,
+    /// The transaction service on two servers, which often get the same commit.
+    Service,
     /// Settles of unknown outcomes, and of earlier transactions.
     Settles,
     /// Transactions that start at the timestamp of a commit, as happens under load.

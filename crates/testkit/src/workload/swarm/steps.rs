@@ -151,7 +151,12 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records a step for each key, which the pairs must follow in order.
-    fn add_results(self, keys: &[Key], pairs: Vec<KvPair>, step: fn(Option<Value>) -> Step) {
+    pub(super) fn add_results(
+        self,
+        keys: &[Key],
+        pairs: Vec<KvPair>,
+        step: fn(Option<Value>) -> Step,
+    ) {
         let mut pairs = pairs.into_iter().peekable();
         for key in keys {
             let value = pairs.next_if(|pair| pair.key == *key).map(|pair| pair.value);
@@ -163,7 +168,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records a step for each key that a scan has passed.
-    fn add_scan(
+    pub(super) fn add_scan(
         self,
         span: &Span,
         order: Order,
@@ -231,7 +236,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns true if it has a value that it can neither read nor calculate with.
-    fn uses_commit_ts(self) -> bool {
+    pub(super) fn uses_commit_ts(self) -> bool {
         self.has_step(|_, step| *step == Step::Write(WriteOp::PutCommitTs))
     }
 

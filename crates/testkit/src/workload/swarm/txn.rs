@@ -38,8 +38,8 @@ impl SwarmClient {
                 self.client.read_ahead(&self.cluster, key(self.favourite)).await;
             } else if self.sometimes(Settles, 15) {
                 self.settle_any(&shared).await;
-            } else if self.sometimes(RepeatedCommits, 15) {
-                self.commit_twice(&shared).await;
+            } else if self.sometimes(Service, 15) {
+                self.call_service(&shared).await;
             } else if self.sometimes(LargeTxns, 10) {
                 self.run_large(&shared).await;
             } else if self.sometimes(Retries, 15) {
@@ -114,7 +114,7 @@ impl SwarmClient {
         self.call_all(Attempt::begin(shared, observed), &mut txn, calls).await
     }
 
-    pub(super) async fn call_all(
+    async fn call_all(
         &self,
         attempt: Attempt<'_>,
         txn: &mut Transaction,
