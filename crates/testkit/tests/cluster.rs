@@ -396,7 +396,7 @@ fn a_slow_report_starves_if_it_only_backs_off() {
 fn atomic_operations_apply_exactly_once_in_the_order_of_their_commits() {
     let runs = pass(0..seeds().div_ceil(3), WorkloadKind::Atomics);
     assert!(sum_of_verdicts(&runs, "committed") > 20 * runs.len() as u64, "too few commits");
-    for name in ["confirmed", "revoked"] {
+    for name in ["confirmed", "revoked", "refused"] {
         assert!(runs.len() < 9 || sum_of_verdicts(&runs, name) > 0, "none is {name}");
     }
 }

@@ -117,6 +117,44 @@ fn lost_updates_are_found() {
 }
 
 #[test]
+fn atomic_operations_apply_in_their_order_to_the_value_before_the_commit() {
+    use WriteOp::{Add, Delete, Max, Min, Put, PutCommitTs};
+    let cases = [
+        (vec![Max(200), Add(-10)], Some("190")),
+        (vec![Add(-10), Min(145)], Some("140")),
+        (vec![Delete, Max(-7)], Some("-7")),
+        (vec![PutCommitTs], Some("20")),
+        (vec![Add(i64::MAX), Put("1".into())], Some("1")),
+        (vec![Add(i64::MAX)], None),
+        (vec![Put("text".into()), Add(0)], None),
+    ];
+    for (ops, result) in cases {
+        let steps = Vec::from_iter(ops.into_iter().map(|op| ("a", Step::Write(op))));
+        for left in result.into_iter().chain(["150", "0", "text", "9223372036854775807"]) {
+            let mut run = Run::with_rival();
+            run.txn(10, &steps);
+            run.version("a", 10, 20, left);
+            if Some(left) == result {
+                run.assert_accepted()
+            } else {
+                run.assert_rejected("turns a")
+            }
+        }
+    }
+}
+
+#[test]
+fn only_commits_of_different_keys_may_share_a_timestamp() {
+    let mut run = Run::with_rival();
+    run.txn(9, &[("b", Step::Write(WriteOp::Add(1)))]);
+    run.version("b", 9, 12, "1");
+    run.assert_accepted();
+    run.txn(10, &[("a", Step::Write(WriteOp::Add(1)))]);
+    run.version("a", 10, 12, "101");
+    run.assert_rejected("ignores the commit");
+}
+
+#[test]
 fn only_serializable_transactions_have_no_write_skew() {
     let mut run = Run::with_rival();
     run.txn(10, &[("a", read("100")), ("b", put("1"))]);

@@ -72,6 +72,8 @@ struct State {
     /// Unknown outcomes that were settled as committed, and as rolled back.
     confirmed: u64,
     revoked: u64,
+    /// Transactions whose atomic operations had no result.
+    refused: u64,
     /// Features that clients have used on each key.
     used: BTreeMap<Key, BTreeSet<SwarmFeature>>,
     failure: Option<String>,
@@ -181,7 +183,7 @@ impl Workload for Swarm {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        let State { observed, backups, resets, confirmed, revoked, failure, .. } =
+        let State { observed, backups, resets, confirmed, revoked, refused, failure, .. } =
             &*self.shared.lock();
         if let Some(failure) = failure {
             return Err(failure.clone().into());
@@ -190,8 +192,9 @@ impl Workload for Swarm {
         let count = |is: fn(&ObservedTxn) -> bool| observed.txns.iter().filter(|it| is(it)).count();
         let changed = observed.bulk_changes.iter().filter(|it| it.acknowledged.is_some()).count();
         Ok(format!(
-            "replayed: {} committed, {} failed, {confirmed} confirmed, {revoked} revoked, {} read, \
-             {changed} bulk, {} fed, {resets} resets, {} restored, {} gaps; {}",
+            "replayed: {} committed, {} failed, {confirmed} confirmed, {revoked} revoked, \
+             {refused} refused, {} read, {changed} bulk, {} fed, {resets} resets, \
+             {} restored, {} gaps; {}",
             count(|txn| txn.acknowledged.is_some() && !txn.is_read_only()),
             count(|txn| txn.answers.contains(&Answer::Failed) && !txn.is_read_only()),
             count(|txn| txn.is_read_only() && !txn.steps.is_empty()),

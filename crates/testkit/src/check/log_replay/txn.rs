@@ -169,6 +169,10 @@ impl<'t> KeyUse<'t> {
 
 /// Applies operations to a value; `None` if one has no result.
 fn apply(ops: &[WriteOp], value: Option<&Value>, commit_ts: Timestamp) -> Option<Option<Value>> {
+    // A value that is overwritten need not be calculated.
+    let overwrites =
+        |op: &_| matches!(op, WriteOp::Put(_) | WriteOp::Delete | WriteOp::PutCommitTs);
+    let ops = &ops[ops.iter().rposition(overwrites).unwrap_or(0)..];
     ops.iter().try_fold(value.cloned(), |value, op| op.evaluate(value.as_ref(), commit_ts))
 }
 

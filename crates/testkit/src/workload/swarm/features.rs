@@ -24,6 +24,8 @@ pub enum SwarmFeature {
     Locks,
     /// Add, min and max.
     Atomics,
+    /// Additions that may overflow, and are then refused.
+    Overflows,
     /// Values that hold the commit timestamp.
     CommitTsValues,
     /// Locking reads of keys: waiting, failing at once, or skipping.
@@ -139,6 +141,8 @@ impl SwarmFeatures {
                 // They void the guarantees of the transactions beside them.
                 Imports | RangeDeletions | DestroyedRanges => 30,
                 Flashbacks => 15,
+                // A full counter refuses half of all additions.
+                Overflows => 30,
                 // They are slow, or keep garbage collection away.
                 Members | Upgrade | Backups | JournalLosses => 20,
                 // Under most faults at once, few transactions would commit.
@@ -167,7 +171,8 @@ impl SwarmFeatures {
         use SwarmFeature::*;
         let mut features = Self::of_seed(seed);
         // Each lock of a key keeps the operations on it from forming a batch.
-        let others = [Gets, Puts, CommitTsValues, AsyncCommit, FollowerReads, Merges, Moves];
+        let others =
+            [Gets, Puts, Overflows, CommitTsValues, AsyncCommit, FollowerReads, Merges, Moves];
         features.enabled.retain(|it| others.contains(it) || *it >= Crashes);
         features.frequent.clear();
         Self { keys: 2, pause_ms_max: 20, reads: Probability::percent(15), ..features }.with(&[

@@ -138,6 +138,11 @@ fn draw_call(shared: &Shared, feature: SwarmFeature, favourite: usize, rng: &mut
         Deletes => Call::Write(draw_key(rng), WriteOp::Delete),
         Inserts => Call::Insert(draw_key(rng), shared.draw_value(rng)),
         Locks => Call::Lock(draw_key(rng)),
+        Atomics if shared.features.has(Overflows) && rng.index(20) == 0 => {
+            let key = draw_key(rng);
+            shared.note([Overflows], [&key]);
+            Call::Write(key, WriteOp::Add(i64::MAX))
+        }
         Atomics => {
             let ops = [WriteOp::Add, WriteOp::Add, WriteOp::Add, WriteOp::Min, WriteOp::Max];
             Call::Write(draw_key(rng), ops[rng.index(ops.len())](operand))

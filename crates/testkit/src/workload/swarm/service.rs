@@ -175,7 +175,7 @@ fn check_error(attempt: Attempt<'_>, error: &TxnError) {
         TxnError::Unavailable(_) => true,
         TxnError::Conflict { .. } | TxnError::Unknown(_) => !attempt.with(|txn| txn.is_read_only()),
         TxnError::TooOld(_) => attempt.shared.features.has(Gc),
-        TxnError::Invalid(_) => attempt.uses_commit_ts(),
+        TxnError::Invalid(_) => attempt.accept_refusal(),
         TxnError::Denied(_) | TxnError::TooLarge(_) => false,
     };
     if !is_allowed {

@@ -191,7 +191,7 @@ impl<'a> Attempt<'a> {
             let is_allowed = match error {
                 TxnReadError::GaveUp(_) => true,
                 TxnReadError::TooOld { .. } => self.shared.features.has(SwarmFeature::Gc),
-                TxnReadError::Refused(KeyError::Abort(_)) => self.uses_commit_ts(),
+                TxnReadError::Refused(KeyError::Abort(_)) => self.accept_refusal(),
                 _ => false,
             };
             if !is_allowed {
@@ -223,7 +223,7 @@ impl<'a> Attempt<'a> {
             CommitError::Refused(KeyError::TooOld { .. }) => {
                 self.shared.features.has(SwarmFeature::Gc)
             }
-            CommitError::Refused(KeyError::Abort(_)) => self.uses_commit_ts(),
+            CommitError::Refused(KeyError::Abort(_)) => self.accept_refusal(),
             _ => false,
         };
         if !is_allowed {
@@ -235,9 +235,14 @@ impl<'a> Attempt<'a> {
         self.with(|txn| txn.steps.iter().any(|(key, step, _)| is(key, step)))
     }
 
-    /// Returns true if it has a value that it can neither read nor calculate with.
-    pub(super) fn uses_commit_ts(self) -> bool {
-        self.has_step(|_, step| *step == Step::Write(WriteOp::PutCommitTs))
+    /// Counts a refused calculation. Returns true if it has a reason: an overflow, or a commit
+    /// timestamp, which is not known yet.
+    pub(super) fn accept_refusal(self) -> bool {
+        self.shared.lock().refused += 1;
+        self.has_step(|_, step| match step {
+            Step::Write(WriteOp::Add(_)) => self.shared.features.has(SwarmFeature::Overflows),
+            step => *step == Step::Write(WriteOp::PutCommitTs),
+        })
     }
 
     /// Returns true if it has only atomic operations so far, which conflict with nothing.
