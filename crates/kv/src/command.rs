@@ -57,6 +57,12 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
+    /// Returns true if the request may come from the official Rust client, or from Python's, which
+    /// wraps it. Requests do not name their client, but these two set no deadline.
+    pub(crate) fn may_be_rust_client(&self) -> bool {
+        self.deadline.is_none()
+    }
+
     /// Creates the routing header for `raftstore`.
     pub(crate) fn request_context(&self, replica_read: bool) -> RequestContext {
         RequestContext {

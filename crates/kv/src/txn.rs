@@ -587,11 +587,11 @@ impl Executor {
     ) -> Result<KeyResult<TxnStatus>, Error> {
         use StatusAction::{LockNotExistDoNothing, TtlExpirePessimisticRollback};
         match self.check_primary(ctx, &command).await? {
-            // The transaction can still commit. But the official Rust client, which sets no
-            // deadline, ignores the action and rolls back its prewritten locks too.
+            // The transaction can still commit. But the official Rust client ignores the action,
+            // and rolls back its prewritten locks too.
             Ok(TxnStatus::RolledBack {
                 action: TtlExpirePessimisticRollback | LockNotExistDoNothing,
-            }) if ctx.deadline.is_none() => {
+            }) if ctx.may_be_rust_client() => {
                 command.resolving_pessimistic_lock = false;
                 command.rollback_if_not_exist = true;
                 Box::pin(self.write(ctx, command)).await

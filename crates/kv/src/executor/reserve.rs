@@ -84,9 +84,9 @@ impl Shared {
         let until = self.wait_deadline(ctx, LOCK_WAIT_MAX);
         while let Some(wait) = self.blocking_claim(command) {
             if self.clock.now() >= until {
-                // The official Rust and Python clients set no deadline. They fail at this error,
-                // and time out after two seconds, so they may beat the owner instead.
-                if ctx.deadline.is_none() && !flaw::has(TxnFlaw::ReservationRefusesAll) {
+                // That client fails at this error, and times out after two seconds, so it may beat
+                // the owner instead.
+                if ctx.may_be_rust_client() && !flaw::has(TxnFlaw::ReservationRefusesAll) {
                     break;
                 }
                 let reason = "the keys are reserved for an older transaction".into();
