@@ -130,7 +130,13 @@ fn atomic_operations_apply_in_their_order_to_the_value_before_the_commit() {
     ];
     for (ops, result) in cases {
         let steps = Vec::from_iter(ops.into_iter().map(|op| ("a", Step::Write(op))));
-        for left in result.into_iter().chain(["150", "0", "text", "9223372036854775807"]) {
+        for left in result.into_iter().chain([
+            "150",
+            "0",
+            "text",
+            "9223372036854775807",
+            "9223372036854775957",
+        ]) {
             let mut run = Run::with_rival();
             run.txn(10, &steps);
             run.version("a", 10, 20, left);

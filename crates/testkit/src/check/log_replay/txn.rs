@@ -5,6 +5,7 @@ use std::fmt;
 
 use kiva_base::{Key, Timestamp};
 
+use super::write_op::apply;
 use super::{ObservedFlashback, Replay, WriteOp, show};
 use crate::check::Value;
 use crate::check::commit_log::{Event, Version};
@@ -165,15 +166,6 @@ impl<'t> KeyUse<'t> {
     fn leaves_data(&self) -> bool {
         !self.ops.is_empty() && !self.is_mere_check()
     }
-}
-
-/// Applies operations to a value; `None` if one has no result.
-fn apply(ops: &[WriteOp], value: Option<&Value>, commit_ts: Timestamp) -> Option<Option<Value>> {
-    // A value that is overwritten need not be calculated.
-    let overwrites =
-        |op: &_| matches!(op, WriteOp::Put(_) | WriteOp::Delete | WriteOp::PutCommitTs);
-    let ops = &ops[ops.iter().rposition(overwrites).unwrap_or(0)..];
-    ops.iter().try_fold(value.cloned(), |value, op| op.evaluate(value.as_ref(), commit_ts))
 }
 
 fn gives(ops: &[WriteOp], before: Option<&Value>, after: Option<&Value>) -> bool {
