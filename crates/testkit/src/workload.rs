@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `swarm` | use all transactional features on a few keys | a replay of the commit log |
 //! | [`register`] | read, write and compare-and-swap a few keys | every key is linearizable |
-//! | `bank` | transfer money in transactions | snapshot isolation, constant total |
+//! | `bank` | transfer money between many regions | the total is constant |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
 //! | `rivals` | contend for the same keys without pauses | each commits in time, and only once |
 //! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |

@@ -50,8 +50,11 @@ fn pass_with(
     adjust: impl Fn(&mut SimConfig),
 ) -> Vec<RunSummary> {
     let pass = |seed| {
-        let trace = EventTrace::default();
-        simulate(seed, kind, fault_time, &trace, &adjust).unwrap_or_else(|failure| {
+        let run = |trace: &EventTrace| simulate(seed, kind, fault_time, trace, &adjust);
+        run(&EventTrace::disabled()).unwrap_or_else(|failure| {
+            // A trace takes time, so only a failed run is repeated with one.
+            let trace = EventTrace::default();
+            let _ = run(&trace);
             panic!("seed {seed} of {}: {failure}\n{}", kind.name(), trace.recent_lines())
         })
     };
@@ -97,7 +100,7 @@ fn seeds_draw_every_api_version_that_serves_a_workload() {
         for &api in versions {
             let seed = (0..versions.len() as u64).find(|seed| kind.api_version(*seed) == api);
             let seed = seed.unwrap_or_else(|| panic!("no seed draws version {api}"));
-            let trace = EventTrace::default();
+            let trace = EventTrace::disabled();
             let check = |config: &mut SimConfig| assert_eq!(config.api, api);
             let run = simulate(seed, kind, FAULT_TIME, &trace, check)
                 .unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name()));
@@ -221,12 +224,10 @@ fn lists_that_exceed_a_response_stay_complete() {
     }
 }
 
-/// Covers INV-bank, and that every read returns the last commit before it: transactions of the real
-/// client, in all commit modes.
 #[test]
-fn the_total_of_a_bank_is_constant() {
-    let runs = pass(0..seeds(), WorkloadKind::Bank);
-    // Without commits no money can be lost, and few seeds prove little either way.
+fn every_way_to_commit_is_atomic_and_isolated() {
+    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Commits);
+    // Without commits nothing can be lost, and few seeds prove little either way.
     if runs.len() >= 50 {
         let committed = sum_of_verdicts(&runs, "committed");
         let splits = fault_count(&runs, "splits");
@@ -239,9 +240,9 @@ fn the_total_of_a_bank_is_constant() {
 
 /// Merges are rare in the runs above, whose replicas keep moving apart.
 #[test]
-fn the_total_of_a_bank_is_constant_during_merges() {
+fn transactions_are_atomic_during_merges() {
     let seeds = 0..seeds().div_ceil(10);
-    let runs = pass_with(seeds, WorkloadKind::Bank, FAULT_TIME_WITH_MERGES, force_merges);
+    let runs = pass_with(seeds, WorkloadKind::Commits, FAULT_TIME_WITH_MERGES, force_merges);
     if runs.len() >= 5 {
         let merges = fault_count(&runs, "merges");
         assert!(merges >= 3, "{merges} merges");
@@ -252,7 +253,7 @@ fn the_total_of_a_bank_is_constant_during_merges() {
 #[test]
 fn the_total_of_a_bank_is_constant_while_followers_are_over_their_budget() {
     let adjust = |config: &mut SimConfig| config.options.entry_memory_max = 50;
-    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::LargeBank, FAULT_TIME, adjust);
+    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::Bank, FAULT_TIME, adjust);
     if runs.len() >= 5 {
         let dropped = fault_count(&runs, "dropped appends");
         assert!(dropped >= runs.len() as u64, "{dropped} dropped appends");
@@ -263,28 +264,28 @@ fn the_total_of_a_bank_is_constant_while_followers_are_over_their_budget() {
 #[test]
 fn transactions_commit_while_commands_wait_for_memory() {
     let adjust = |config: &mut SimConfig| config.command_memory_max = 30;
-    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::Bank, FAULT_TIME, adjust);
+    let runs = pass_with(0..seeds().div_ceil(10), WorkloadKind::Commits, FAULT_TIME, adjust);
     let committed = sum_of_verdicts(&runs, "committed");
     assert!(runs.len() < 5 || committed > 10 * runs.len() as u64, "{committed} committed");
 }
 
 /// Covers 4B-bank: a thousand accounts in twenty regions, under all faults.
 #[test]
-fn the_total_of_a_large_bank_is_constant() {
-    let runs = pass(0..seeds().div_ceil(20), WorkloadKind::LargeBank);
+fn the_total_of_a_bank_is_constant() {
+    let runs = pass(0..seeds().div_ceil(20), WorkloadKind::Bank);
     assert!(
         sum_of_verdicts(&runs, "committed") > 10 * runs.len() as u64,
         "too few transactions committed"
     );
 }
 
-/// A copy that is fed by the change feed equals the bank at each resolved timestamp.
+/// A copy that is fed by the change feed equals the commits at each resolved timestamp.
 #[test]
 fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
     let mut runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
     if runs.len() >= 10 {
         runs.extend(pass_with(0..2, WorkloadKind::Feed, FAULT_TIME_WITH_MERGES, force_merges));
-        for name in ["fed", "parts", "compared"] {
+        for name in ["fed", "parts"] {
             assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
         }
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
@@ -439,9 +440,9 @@ fn the_members_survive_their_operator() {
 /// Flushes, compactions and garbage collection interleave with snapshots, splits and crashes.
 #[test]
 fn the_guarantees_hold_on_the_lsm_tree() {
-    use WorkloadKind::{Append, Backup, Bank, Etcd, Merges};
+    use WorkloadKind::{Append, Backup, Commits, Etcd, Merges};
     let pass = |seed: u64| {
-        let kind = [Bank, Merges, Etcd, Append, Backup][seed as usize % 5];
+        let kind = [Commits, Merges, Etcd, Append, Backup][seed as usize % 5];
         let trace = EventTrace::default();
         let run = simulate(seed, kind, FAULT_TIME, &trace, |config| config.use_tree(seed));
         (run.unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name())), trace.hash())
@@ -456,10 +457,10 @@ fn the_guarantees_hold_on_the_lsm_tree() {
 /// No client gets a wrong answer, and in the end every region has three whole replicas.
 #[test]
 fn flipped_bits_in_tables_and_blob_files_heal() {
-    use WorkloadKind::{Append, Bank, Placement};
+    use WorkloadKind::{Append, Commits, Placement};
     let pass = |seed: u64| {
-        let kind = [Placement, Bank, Append][seed as usize % 3];
-        let run = simulate(seed, kind, FAULT_TIME, &EventTrace::default(), |config| {
+        let kind = [Placement, Commits, Append][seed as usize % 3];
+        let run = simulate(seed, kind, FAULT_TIME, &EventTrace::disabled(), |config| {
             config.stores = [3, 5][seed as usize % 2];
             config.scheduler_places = true;
             config.use_tree(seed);
@@ -473,7 +474,7 @@ fn flipped_bits_in_tables_and_blob_files_heal() {
 #[test]
 fn lists_stay_complete_with_spooled_snapshots() {
     let pass = |seed: u64| {
-        simulate(seed, WorkloadKind::Append, FAULT_TIME, &EventTrace::default(), |config| {
+        simulate(seed, WorkloadKind::Append, FAULT_TIME, &EventTrace::disabled(), |config| {
             config.is_overloaded = true;
             config.chunk_size = 64;
             if seed.is_multiple_of(2) {

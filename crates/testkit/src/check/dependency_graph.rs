@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::Key;
 
-use super::snapshot_isolation::Anomaly;
+use super::Anomaly;
 use crate::script::format_bytes;
 
 /// Transaction on lists, as its client observed it.

@@ -1,29 +1,35 @@
-//! Checker of a change feed: builds a copy from its events, and checks order, uniqueness and
-//! atomicity on the way. The feed must begin with a snapshot and have old values.
+//! Copy that the consumer of a change feed keeps. It checks the order of the events on the way;
+//! [`super::log_replay`] checks their content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::{Key, Timestamp};
 use kiva_client::{CommittedTxn, FeedEvent, KeyChange};
 
 use super::Value;
-use super::snapshot_isolation::{ObservedOutcome, ObservedTxn};
 
-/// Copy of the data, as the consumer of one feed and of its resumptions keeps it.
+/// Copy of the data, from one feed that begins with a snapshot, and from its resumptions.
 #[derive(Clone, Default)]
 pub struct FeedCopy {
+    checks_old_values: bool,
     pairs: BTreeMap<Key, Value>,
-    /// First and last resolved timestamp.
-    resolved: Option<(Timestamp, Timestamp)>,
-    /// Commit timestamp of the last transaction.
-    last_commit_ts: Timestamp,
-    /// Start timestamp of a transaction that lacks its last part.
-    open: Option<Timestamp>,
-    /// Commit timestamp and keys of each transaction, by start timestamp.
-    txns: BTreeMap<Timestamp, (Timestamp, Vec<Key>)>,
+    resolved: Option<Timestamp>,
+    /// Commit and start timestamps of the transactions since then.
+    txns: BTreeSet<(Timestamp, Timestamp)>,
+    /// The same of a transaction that lacks its last part.
+    open: Option<(Timestamp, Timestamp)>,
+    /// Last key of that transaction, or of the current snapshot.
+    last_key: Option<Key>,
+    /// True from a reset up to the end of its snapshot.
+    is_resetting: bool,
 }
 
 impl FeedCopy {
+    /// Creates an empty copy that compares the old value of each change with its own.
+    pub fn with_old_values() -> Self {
+        Self { checks_old_values: true, ..Self::default() }
+    }
+
     /// Returns the pairs.
     pub fn pairs(&self) -> &BTreeMap<Key, Value> {
         &self.pairs
@@ -31,53 +37,52 @@ impl FeedCopy {
 
     /// Returns the last resolved timestamp.
     pub fn resolved(&self) -> Option<Timestamp> {
-        self.resolved.map(|(_, last)| last)
-    }
-
-    /// Returns the number of transactions.
-    pub fn txn_count(&self) -> usize {
-        self.txns.len()
+        self.resolved
     }
 
     /// Applies an event, or describes the guarantee that it violates.
     pub fn apply(&mut self, event: &FeedEvent) -> Result<(), String> {
-        match event {
-            FeedEvent::Snapshot { pairs, .. } => pairs.iter().try_for_each(|pair| {
-                let is_next = self.pairs.last_key_value().is_none_or(|(last, _)| *last < pair.key);
-                self.pairs.insert(pair.key.clone(), pair.value.clone());
-                ensure(is_next && self.resolved.is_none(), || "a pair is out of order".into())
-            }),
-            FeedEvent::Commit(txn) => self.apply_commit(txn),
-            FeedEvent::Resolved(ts) => {
-                let (first, last) = self.resolved.unwrap_or((*ts, *ts));
-                self.resolved = Some((first, *ts));
-                ensure(self.open.is_none(), || format!("{ts} is resolved within a transaction"))?;
-                let earlier = last.max(self.last_commit_ts);
-                ensure(earlier <= *ts, || format!("{ts} is resolved after {earlier}"))
-            }
-            event => Err(format!("unknown event {event:?}")),
+        let is_commit = matches!(event, FeedEvent::Commit(_));
+        ensure(is_commit || self.open.is_none(), || format!("{event:?} cuts a transaction"))?;
+        if self.open.is_none() && !matches!(event, FeedEvent::Snapshot { .. }) {
+            self.last_key = None;
+            self.is_resetting = false;
         }
+        match event {
+            FeedEvent::Snapshot { pairs, .. } => {
+                let is_due = self.is_resetting || self.resolved.is_none();
+                ensure(is_due, || "a snapshot comes without a reset".into())?;
+                for pair in pairs {
+                    self.set(&pair.key, Some(&pair.value))?;
+                }
+            }
+            FeedEvent::Reset(range) => {
+                self.is_resetting = true;
+                self.pairs.retain(|key, _| !range.contains(key.as_bytes()));
+            }
+            FeedEvent::Commit(txn) => self.apply_commit(txn)?,
+            FeedEvent::Resolved(ts) => {
+                let earlier = self.resolved.replace(*ts).max(self.last_commit_ts());
+                ensure(earlier <= Some(*ts), || format!("{ts} is resolved after {earlier:?}"))?;
+                self.txns.clear();
+            }
+            event => return Err(format!("unknown event {event:?}")),
+        }
+        Ok(())
     }
 
     fn apply_commit(&mut self, txn: &CommittedTxn) -> Result<(), String> {
         let CommittedTxn { start_ts, commit_ts, .. } = *txn;
-        let is_in_order = self.resolved().is_some_and(|resolved| resolved < commit_ts)
-            && self.last_commit_ts <= commit_ts;
+        let is_in_order = self.resolved.is_some_and(|resolved| resolved < commit_ts)
+            && self.last_commit_ts() <= Some(commit_ts);
         ensure(is_in_order, || format!("the commit at {commit_ts} is out of order"))?;
-        let is_new = self.open.is_none() && !self.txns.contains_key(&start_ts);
-        let is_continued = self.open == Some(start_ts) && self.last_commit_ts == commit_ts;
-        ensure(is_new || is_continued, || format!("{start_ts} is repeated, or cuts another one"))?;
-        self.last_commit_ts = commit_ts;
-        self.open = (!txn.is_complete).then_some(start_ts);
-        let (_, keys) = self.txns.entry(start_ts).or_insert((commit_ts, Vec::new()));
+        let id = (commit_ts, start_ts);
+        let is_next = self.open.map_or(self.txns.insert(id), |open| open == id);
+        ensure(is_next, || format!("{start_ts} is repeated, or cuts another one"))?;
+        self.open = (!txn.is_complete).then_some(id);
         for KeyChange { key, value, old_value, .. } in &txn.changes {
-            ensure(keys.last() < Some(key), || format!("the keys of {start_ts} are out of order"))?;
-            keys.push(key.clone());
-            let replaced = match value {
-                Some(value) => self.pairs.insert(key.clone(), value.clone()),
-                None => self.pairs.remove(key),
-            };
-            ensure(replaced == *old_value, || {
+            let replaced = self.set(key, value.as_ref())?;
+            ensure(replaced == *old_value || !self.checks_old_values, || {
                 let key = key.escaped();
                 format!("{key} was {old_value:?} before {commit_ts}, but {replaced:?} in the copy")
             })?;
@@ -85,23 +90,18 @@ impl FeedCopy {
         Ok(())
     }
 
-    /// Checks that the feed has each acknowledged transaction of its interval with all its keys,
-    /// and no aborted one.
-    pub fn check_history(&self, history: &[ObservedTxn]) -> Result<(), String> {
-        let Some((first, last)) = self.resolved else { return Ok(()) };
-        history.iter().filter(|txn| !txn.writes.is_empty()).try_for_each(|txn| {
-            let seen = self.txns.get(&txn.start_ts);
-            let is_right = match txn.outcome {
-                ObservedOutcome::Committed(ts, _) if first < ts && ts <= last => {
-                    seen.is_some_and(|(commit_ts, keys)| {
-                        *commit_ts == ts && txn.writes.iter().all(|(key, _)| keys.contains(key))
-                    })
-                }
-                ObservedOutcome::Committed(..) | ObservedOutcome::Aborted => seen.is_none(),
-                ObservedOutcome::Unknown => true,
-            };
-            ensure(is_right, || format!("{} is {:?}, fed as {seen:?}", txn.start_ts, txn.outcome))
+    /// Changes the next key, and returns its old value.
+    fn set(&mut self, key: &Key, value: Option<&Value>) -> Result<Option<Value>, String> {
+        let last = self.last_key.replace(key.clone());
+        ensure(last.as_ref() < Some(key), || format!("{} is out of order", key.escaped()))?;
+        Ok(match value {
+            Some(value) => self.pairs.insert(key.clone(), value.clone()),
+            None => self.pairs.remove(key),
         })
+    }
+
+    fn last_commit_ts(&self) -> Option<Timestamp> {
+        self.txns.last().map(|(commit_ts, _)| *commit_ts)
     }
 }
 

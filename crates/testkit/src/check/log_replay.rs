@@ -27,10 +27,9 @@ use kiva_base::{Key, Timestamp};
 
 pub use self::txn::{Answer, ObservedTxn, Step};
 pub use self::write_op::WriteOp;
-use super::Value;
 use super::commit_log::{Event, KeyLog, Version};
 use super::history::format_value;
-use super::snapshot_isolation::Anomaly;
+use super::{Anomaly, Value};
 
 /// Observations of all clients.
 #[derive(Default)]

@@ -178,11 +178,6 @@ impl ManualLargeTxn {
         }
     }
 
-    /// Returns the expected value of each written key.
-    pub(super) fn written(&self) -> &BTreeMap<Key, Option<Value>> {
-        &self.written
-    }
-
     async fn request(&self, request: LargeTxnRequest) -> Result<LargeTxnResult, OpError> {
         let reply = with_timeout(&*self.clock, REQUEST_TIMEOUT, self.kv.large_txn(request)).await;
         reply.unwrap_or(Err(OpError::Unknown))
@@ -193,7 +188,7 @@ impl ManualLargeTxn {
         (self.clock.now().since(self.start_time) + self.lock_lifetime).as_millis() as u64
     }
 
-    /// Writes the next part, with one change per key. The first part must begin with a write.
+    /// Writes the next part, with one change per key.
     pub(super) async fn flush(
         &mut self,
         changes: Vec<(Key, MutationOp)>,
@@ -294,6 +289,11 @@ impl ManualLargeTxn {
         let _ = self.request(LargeTxnRequest::BroadcastStatus(self.start_ts, appears_from)).await;
     }
 
+    /// Allows a commit although locks were missing, which a later part may have written again.
+    pub(super) fn excuse_lost_locks(&mut self) {
+        self.rolled_back = None;
+    }
+
     /// Commits the primary key, which commits the transaction.
     pub(super) async fn commit(&self) -> Result<Timestamp, LargeTxnError> {
         let Some(primary) = &self.primary else { return Err(LargeTxnError::Aborted("no writes")) };
@@ -387,8 +387,7 @@ fn check_retryable(error: KeyError) -> Result<(), LargeTxnError> {
         KeyError::Locked(_) => Ok(()),
         KeyError::Conflict { .. } => Err(LargeTxnError::Aborted("write conflict")),
         KeyError::TooOld { .. } => Err(LargeTxnError::Aborted("the start timestamp is too old")),
-        // `AlreadyExists` is a violation too: the client inserts a key only if it saw no value or
-        // deleted it.
+        KeyError::AlreadyExist { .. } => Err(LargeTxnError::Aborted("an inserted key exists")),
         error => Err(violation("flush", &error)),
     }
 }

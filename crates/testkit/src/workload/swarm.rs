@@ -16,6 +16,7 @@ mod backup;
 mod bulk;
 mod features;
 mod feed;
+mod large_txn;
 mod official;
 mod program;
 mod service;
@@ -69,6 +70,8 @@ struct State {
     backups: BackupState,
     /// Number of ranges that the feed has reset.
     resets: u64,
+    /// Number of its events that were not the last part of their transaction.
+    parts: u64,
     /// Unknown outcomes that were settled as committed, and as rolled back.
     confirmed: u64,
     revoked: u64,
@@ -183,8 +186,9 @@ impl Workload for Swarm {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        let State { observed, backups, resets, confirmed, revoked, refused, failure, .. } =
-            &*self.shared.lock();
+        let State {
+            observed, backups, resets, parts, confirmed, revoked, refused, failure, ..
+        } = &*self.shared.lock();
         if let Some(failure) = failure {
             return Err(failure.clone().into());
         }
@@ -193,7 +197,7 @@ impl Workload for Swarm {
         let changed = observed.bulk_changes.iter().filter(|it| it.acknowledged.is_some()).count();
         Ok(format!(
             "replayed: {} committed, {} failed, {confirmed} confirmed, {revoked} revoked, \
-             {refused} refused, {} read, {changed} bulk, {} fed, {resets} resets, \
+             {refused} refused, {} read, {changed} bulk, {} fed, {parts} parts, {resets} resets, \
              {} restored, {} gaps; {}",
             count(|txn| txn.acknowledged.is_some() && !txn.is_read_only()),
             count(|txn| txn.answers.contains(&Answer::Failed) && !txn.is_read_only()),

@@ -17,7 +17,7 @@ use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
     SimContext, SimRng, StopMode, SystemUnderTest,
 };
-use crate::workload::bank::account;
+use crate::workload::bank::{ACCOUNTS, account};
 use crate::workload::follow::FollowWorkload;
 use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
@@ -55,11 +55,12 @@ pub enum WorkloadKind {
     Splits,
     /// Lists, with frequent splits and merges.
     Merges,
-    /// Bank transfers by the real client, with splits and merges.
-    Bank,
     /// Bank transfers between a thousand accounts in twenty initial regions.
-    LargeBank,
-    /// Bank transfers, and consumers of their change feed.
+    #[value(alias = "large-bank")]
+    Bank,
+    /// Preset of `swarm`: every way to read and to commit, with GC, splits and moves.
+    Commits,
+    /// Preset of `swarm`: the same with a change feed, and with merges.
     Feed,
     /// Preset of `swarm`: backups, restores and a feed, with imports and range deletions.
     Backup,
@@ -114,7 +115,7 @@ impl WorkloadKind {
             self,
             Self::Swarm
                 | Self::Bank
-                | Self::LargeBank
+                | Self::Commits
                 | Self::Feed
                 | Self::Backup
                 | Self::LongReads
@@ -145,6 +146,8 @@ impl WorkloadKind {
     pub fn swarm_features(self, seed: u64) -> Option<SwarmFeatures> {
         match self {
             Self::Swarm => Some(SwarmFeatures::of_seed(seed)),
+            Self::Commits => Some(SwarmFeatures::commits(seed)),
+            Self::Feed => Some(SwarmFeatures::feed(seed)),
             Self::Atomics => Some(SwarmFeatures::atomics(seed)),
             Self::Backup => Some(SwarmFeatures::backup(seed)),
             _ => None,
@@ -154,7 +157,9 @@ impl WorkloadKind {
     /// Creates the clients of any other workload.
     pub fn workload(self, seed: u64) -> Box<dyn Workload> {
         match self {
-            Self::Swarm | Self::Atomics | Self::Backup => panic!("use `simulate_swarm`"),
+            Self::Swarm | Self::Commits | Self::Feed | Self::Atomics | Self::Backup => {
+                panic!("use `simulate_swarm`")
+            }
             Self::Register | Self::Membership => {
                 Box::new(Register::new(workload::register::Options::default()))
             }
@@ -165,16 +170,7 @@ impl WorkloadKind {
                 let pause = Duration::ZERO..Duration::from_millis(150);
                 Box::new(Append::new(workload::append::Options { pause, ..Default::default() }))
             }
-            Self::Bank => Box::new(Bank::new(workload::bank::Options::default())),
-            Self::LargeBank => {
-                let options = workload::bank::Options { accounts: 1_000, ..Default::default() };
-                Box::new(Bank::new(options))
-            }
-            Self::Feed => {
-                let options =
-                    workload::bank::Options { clients: 5, consumers: 3, ..Default::default() };
-                Box::new(Bank::new(options))
-            }
+            Self::Bank => Box::new(Bank::default()),
             Self::RawSnapshots => Box::new(RawSnapshotWorkload::default()),
             // The operator is the only client.
             Self::Members => Box::new(Register::new(workload::register::Options {
@@ -230,7 +226,9 @@ impl WorkloadKind {
             profile.disk_fault_kinds.extend(more);
         }
         match self {
-            Self::Swarm | Self::Atomics | Self::Backup => panic!("use `simulate_swarm`"),
+            Self::Swarm | Self::Commits | Self::Feed | Self::Atomics | Self::Backup => {
+                panic!("use `simulate_swarm`")
+            }
             Self::Register | Self::Append => {}
             Self::Operations | Self::Members if is_calm(seed) => {
                 return FaultProfile::none(fault_duration);
@@ -249,8 +247,6 @@ impl WorkloadKind {
             | Self::Splits
             | Self::Merges
             | Self::Bank
-            | Self::LargeBank
-            | Self::Feed
             | Self::RawSnapshots
             | Self::LongReads
             | Self::Lists
@@ -339,9 +335,9 @@ pub fn simulate_clients(
             config.enable_gc(&sim.rng);
         }
         config.commit_log = workload.commit_log();
-        if kind == WorkloadKind::LargeBank {
-            let boundary = |number: u64| keys::stored(api, KeyMode::Txn, &account(50 * number));
-            config.split_keys = (1..20).map(boundary).collect();
+        if kind == WorkloadKind::Bank {
+            let boundary = |number: u64| keys::stored(api, KeyMode::Txn, &account(number));
+            config.split_keys = (50..ACCOUNTS).step_by(50).map(boundary).collect();
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
@@ -360,10 +356,6 @@ pub fn simulate_clients(
             config.snapshot_lifetime = long_reads::SNAPSHOT_LIFETIME;
             let term_s = [3, 7, 1_000][sim.rng.stream("terms").index(3)];
             config.scheduler_term = Some(Duration::from_secs(term_s));
-        }
-        if kind == WorkloadKind::Feed {
-            config.merge_probability = Probability::percent(80);
-            config.recent_commits_size_max = [1_000, 1 << 20][sim.rng.stream("feed").index(2)];
         }
         if kind == WorkloadKind::RawSnapshots {
             config.changes_members = true;

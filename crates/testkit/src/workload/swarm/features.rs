@@ -42,8 +42,10 @@ pub enum SwarmFeature {
     AsyncCommit,
     /// Transactions that the client repeats, with reservations.
     Retries,
-    /// Large transactions, which flush each write.
+    /// Large transactions, which flush after one write or a few.
     LargeTxns,
+    /// The same, driven request by request, with short TTLs and abandoned locks.
+    ManualLargeTxns,
     /// A model of `client-go`.
     GoClient,
     /// A model of Rust's `tikv-client`.
@@ -166,6 +168,35 @@ impl SwarmFeatures {
         }
     }
 
+    /// Returns the preset `commits`: every way to read and to commit, with garbage collection, on
+    /// regions that split and move.
+    pub fn commits(seed: u64) -> Self {
+        use SwarmFeature::*;
+        let mut features = Self::of_seed(seed);
+        let others = [
+            Inserts,
+            Locks,
+            LongValues,
+            LargeTxns,
+            ManualLargeTxns,
+            GoClient,
+            RustClient,
+            SlowTxns,
+            ReadsAhead,
+            Merges,
+        ];
+        features.enabled.retain(|it| others.contains(it) || *it >= Crashes);
+        features.enabled.extend([Gets, Scans, Puts, Deletes, LockingGets, OnePhase, AsyncCommit]);
+        features.enabled.extend([FollowerReads, StaleReads, OldSnapshots]);
+        features.enabled.extend([Disconnects, Gc, Splits, Moves]);
+        Self { keys: 8, pause_ms_max: 60, reads: Probability::percent(25), ..features }
+    }
+
+    /// Returns the preset `feed`: the same with a feed, and with merges.
+    pub fn feed(seed: u64) -> Self {
+        Self::commits(seed).with(&[SwarmFeature::Feed, SwarmFeature::Merges])
+    }
+
     /// Returns the preset `atomics`: operations that meet on two keys, with settled outcomes.
     pub fn atomics(seed: u64) -> Self {
         use SwarmFeature::*;
@@ -201,6 +232,11 @@ impl SwarmFeatures {
         self
     }
 
+    /// Switches these features on, and all others off.
+    pub fn only(self, features: &[SwarmFeature]) -> Self {
+        Self { enabled: BTreeSet::new(), ..self }.with(features)
+    }
+
     /// Switches features off.
     pub fn without(mut self, features: &[SwarmFeature]) -> Self {
         self.enabled.retain(|feature| !features.contains(feature));
@@ -215,6 +251,12 @@ impl SwarmFeatures {
     /// Returns true if a part of the cluster may fail or be slow.
     pub fn has_faults(&self) -> bool {
         self.enabled.last() >= Some(&SwarmFeature::Crashes)
+    }
+
+    /// Returns true if keys may change past transactions.
+    pub(super) fn has_bulk_changes(&self) -> bool {
+        use SwarmFeature::*;
+        [Imports, RangeDeletions, Flashbacks].into_iter().any(|it| self.has(it))
     }
 
     /// Returns true if the feature is on.

@@ -1,95 +1,135 @@
-//! Consumer of the change feed, which keeps a copy of all keys and crashes now and then.
+//! Consumer of the change feed, which keeps a copy of all keys.
+//!
+//! It pauses, cancels its calls, and crashes back to its last resolved timestamp. Its buffer is
+//! often tiny, so that rounds end early and transactions come in parts. In some runs it holds a GC
+//! barrier; in the others it starts again when garbage collection has passed it.
 
-use std::collections::BTreeMap;
+use std::mem::take;
 
-use kiva_base::{Key, Timestamp};
-use kiva_client::{FeedError, FeedEvent};
+use kiva_base::Timestamp;
+use kiva_base::clock::with_timeout;
+use kiva_client::{Feed, FeedError, FeedEvent};
 
-use super::SwarmFeature::{Feed, Gc};
 use super::steps::Attempt;
-use super::{SwarmClient, key_range};
-use crate::check::Value;
+use super::{HOLD, SwarmClient, SwarmFeature, key_range};
+use crate::check::commit_log::Event;
+use crate::check::feed::FeedCopy;
 use crate::check::log_replay::{ObservedFeed, ObservedTxn};
 use crate::sim::Probability;
 
-/// State that the consumer has saved at its last resolved timestamp.
-#[derive(Default)]
-struct Checkpoint {
-    copy: BTreeMap<Key, Value>,
-    resolved: Option<Timestamp>,
+/// Buffer sizes in bytes: below one change, some transactions, and ample.
+const BUFFER_SIZES: [usize; 4] = [1, 1_000, 1 << 20, 1 << 20];
+
+/// State of the consumer that outlives its crashes.
+struct FeedConsumer {
+    /// Copy at the last resolved timestamp.
+    saved: FeedCopy,
+    has_barrier: bool,
+    /// False if the copy may be outdated until the next reset.
+    is_exact: bool,
+    /// Timestamp at which it ends, once the faults have.
+    end: Option<Timestamp>,
 }
 
 impl SwarmClient {
     /// Follows the feed, and records the copy as a read once the faults have ended.
     pub(super) async fn follow_feed(&mut self) {
-        let mut saved = Checkpoint::default();
-        while self.has(Feed) {
+        let is_exact = !self.shared.features.has_bulk_changes();
+        let empty = if is_exact { FeedCopy::with_old_values() } else { FeedCopy::default() };
+        let has_barrier = self.client.rng.index(3) == 0;
+        let mut consumer = FeedConsumer { saved: empty.clone(), has_barrier, is_exact, end: None };
+        while self.has(SwarmFeature::Feed) {
             let begin = self.shared.log.event();
-            let mut end = None;
             if self.shared.is_stopped() {
                 let Ok(now) = self.cluster.timestamp().await else { continue };
-                end = Some(now);
+                consumer.end = Some(now);
             }
-            match (self.consume(&mut saved, end).await, end) {
-                (Ok(()), Some(start_ts)) => {
-                    let observed = ObservedTxn { start_ts, begin, ..Default::default() };
-                    return Attempt::begin(&self.shared, observed).add_copy(&saved.copy);
-                }
+            let result = self.consume(&mut consumer).await;
+            let is_held = has_barrier && consumer.saved.resolved().is_some();
+            match (result, consumer.end) {
+                (Ok(()), Some(end)) => return self.record_copy(&consumer.saved, end, begin),
                 (Ok(()), None) => {}
                 (Err(error), _) if error.is_retryable() => {}
-                (Err(FeedError::TooOld { .. }), _) if self.has(Gc) => saved = Checkpoint::default(),
+                (Err(FeedError::TooOld { .. }), _) if self.has(SwarmFeature::Gc) && !is_held => {
+                    consumer.saved = empty.clone();
+                }
                 (Err(error), _) => return self.shared.fail(format!("the feed fails: {error}")),
             }
             self.pause(100).await;
         }
     }
 
-    /// Updates the copy up to `end`. Without one, the consumer crashes at a random event.
-    async fn consume(
-        &mut self,
-        saved: &mut Checkpoint,
-        end: Option<Timestamp>,
-    ) -> Result<(), FeedError> {
-        let watch = self.cluster.watch(key_range(&(0..self.shared.features.keys))).with_resets();
-        let watch = match saved.resolved {
-            Some(ts) => watch.after(ts),
+    async fn start_feed(&mut self, consumer: &FeedConsumer) -> Result<Feed, FeedError> {
+        let mut watch = self.cluster.watch(key_range(&(0..self.shared.features.keys)));
+        watch = match consumer.end {
             // A snapshot needs a start, which must not follow the end.
-            None => end.into_iter().fold(watch, |watch, ts| watch.after(ts)).with_snapshot(),
+            Some(end) => watch.after(end).until(end),
+            None => watch.with_buffer_size(BUFFER_SIZES[self.client.rng.index(BUFFER_SIZES.len())]),
         };
-        let mut feed = watch.until(end.unwrap_or(Timestamp::MAX)).start().await?;
-        let mut copy = saved.copy.clone();
+        watch = match consumer.saved.resolved() {
+            Some(ts) => watch.after(ts),
+            None => watch.with_snapshot(),
+        };
+        if consumer.has_barrier {
+            watch = watch.with_gc_barrier("feed", HOLD);
+        }
+        if consumer.is_exact {
+            watch = watch.with_old_values();
+        }
+        watch.with_resets().start().await
+    }
+
+    /// Updates the copy up to its end. Without one, the consumer crashes at a random event.
+    async fn consume(&mut self, consumer: &mut FeedConsumer) -> Result<(), FeedError> {
+        let mut feed = self.start_feed(consumer).await?;
+        let mut copy = consumer.saved.clone();
         let mut changes = Vec::new();
-        while let Some(event) = feed.next().await? {
+        while consumer.end.is_some() || !self.shared.is_stopped() {
+            let patience = self.draw_time(300);
+            let event = match with_timeout(&*self.client.clock, patience, feed.next()).await {
+                Some(Ok(Some(event))) => event,
+                Some(Ok(None)) => break,
+                Some(Err(error)) if !error.is_retryable() => return Err(error),
+                Some(Err(_)) | None => continue,
+            };
+            if let Err(violation) = copy.apply(&event) {
+                self.shared.fail(format!("in the feed {violation}"));
+            }
             match event {
-                FeedEvent::Snapshot { pairs, .. } => {
-                    copy.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
-                }
                 FeedEvent::Commit(txn) => {
+                    self.shared.lock().parts += u64::from(!txn.is_complete);
                     for change in txn.changes {
-                        self.shared.note([Feed], [&change.key]);
-                        changes.push((change.key.clone(), txn.commit_ts, change.value.clone()));
-                        copy.remove(&change.key);
-                        copy.extend(change.value.map(|value| (change.key, value)));
+                        self.shared.note([SwarmFeature::Feed], [&change.key]);
+                        changes.push((change.key, txn.commit_ts, change.value));
                     }
                 }
-                FeedEvent::Reset(range) => {
-                    self.shared.lock().resets += 1;
-                    copy.retain(|key, _| !range.contains(key.as_bytes()));
-                }
+                FeedEvent::Reset(_) => self.shared.lock().resets += 1,
                 FeedEvent::Resolved(until) => {
-                    let after = saved.resolved.unwrap_or(until);
-                    let changes = std::mem::take(&mut changes);
-                    let part = ObservedFeed { after, until, end: self.shared.log.event(), changes };
+                    let after = consumer.saved.resolved().unwrap_or(until);
+                    let end = self.shared.log.event();
+                    let part = ObservedFeed { after, until, end, changes: take(&mut changes) };
                     self.shared.lock().observed.feeds.push(part);
-                    *saved = Checkpoint { copy: copy.clone(), resolved: Some(until) };
+                    let is_new = after == until || copy.pairs() != consumer.saved.pairs();
+                    if consumer.is_exact && is_new {
+                        self.record_copy(&copy, until, 0);
+                    }
+                    consumer.saved.clone_from(&copy);
                 }
-                event => panic!("unknown event {event:?}"),
+                _ => {}
             }
-            let crashes = self.client.rng.happens(Probability::percent(3));
-            if end.is_none() && (crashes || self.shared.is_stopped()) {
-                break;
+            if consumer.end.is_none() && self.client.rng.happens(Probability::percent(5)) {
+                self.pause(500).await;
+                if self.client.rng.index(2) == 0 {
+                    break;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Records a copy as a read of all keys.
+    fn record_copy(&self, copy: &FeedCopy, start_ts: Timestamp, begin: Event) {
+        let observed = ObservedTxn { start_ts, begin, ..Default::default() };
+        Attempt::begin(&self.shared, observed).add_copy(copy.pairs());
     }
 }

@@ -22,7 +22,7 @@ pub(super) const SERVICE_WRITES: &[SwarmFeature] = &[Puts, Deletes, Atomics, Com
 /// Features of the official clients.
 pub(super) const OFFICIAL: &[SwarmFeature] = &[Gets, Puts, Deletes, Inserts, Locks, SlowTxns];
 /// Features of large transactions.
-pub(super) const LARGE: &[SwarmFeature] = &[Gets, Puts, Deletes, Locks, SlowTxns];
+pub(super) const LARGE: &[SwarmFeature] = &[Gets, Scans, Puts, Deletes, Inserts, Locks, SlowTxns];
 /// Features of all other transactions.
 pub(super) const ALL: &[SwarmFeature] = &[
     Gets,

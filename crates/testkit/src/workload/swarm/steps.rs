@@ -133,6 +133,14 @@ impl<'a> Attempt<'a> {
                 let pairs = self.read(txn.batch_get(keys.clone()).await)?;
                 self.add_results(&keys, pairs, Step::Read);
             }
+            Call::Scan(Span { keys, .. }, _) | Call::Stream(keys, _) => {
+                let pairs = self.read(txn.scan(key_range(&keys), usize::MAX).await)?;
+                self.add_scan(&Span { keys, limit: usize::MAX }, Order::Forward, pairs, Step::Read);
+            }
+            Call::Insert(key, value) => {
+                self.add_step(key.clone(), Step::Insert(value.clone()));
+                self.lock(txn.insert(key, value).await)?;
+            }
             Call::Write(key, op) => {
                 self.add_step(key.clone(), Step::Write(op.clone()));
                 self.lock(match op {

@@ -42,6 +42,8 @@ impl SwarmClient {
                 self.call_service(&shared).await;
             } else if self.sometimes(LargeTxns, 10) {
                 self.run_large(&shared).await;
+            } else if self.sometimes(ManualLargeTxns, 5) {
+                self.run_manual_large(&shared).await;
             } else if self.sometimes(Retries, 15) {
                 self.write_with_retries(&shared).await;
             } else if self.sometimes(Retries, 30) {
@@ -196,24 +198,6 @@ impl SwarmClient {
         }
     }
 
-    async fn run_large(&mut self, shared: &Shared) {
-        let mut calls = self.draw_calls(program::LARGE);
-        calls.extend(self.draw_calls(program::LARGE));
-        let begin = shared.log.event();
-        let Ok(txn) = self.cluster.begin_large().await else { return };
-        let mut txn = txn.with_flush_size(1).with_read_from(self.draw_replica());
-        let start_ts = txn.start_ts();
-        let observed = ObservedTxn { start_ts, begin, is_large: true, ..Default::default() };
-        let attempt = Attempt::begin(shared, observed);
-        for call in &calls {
-            if attempt.call_large(&mut txn, call, &*self.client.clock).await.is_err() {
-                return attempt.add_answer(Answer::Failed);
-            }
-        }
-        let result = self.await_commit(txn.commit()).await;
-        self.finish(attempt, result).await;
-    }
-
     /// Waits for a commit; `None` if its caller disconnects.
     pub(super) async fn await_commit<T>(&mut self, commit: impl Future<Output = T>) -> Option<T> {
         let commit = Box::pin(commit);
@@ -225,7 +209,7 @@ impl SwarmClient {
     }
 
     /// Records the result of a commit, and settles it if that tells nothing.
-    async fn finish(
+    pub(super) async fn finish(
         &mut self,
         attempt: Attempt<'_>,
         result: Option<Result<Option<Timestamp>, CommitError>>,
@@ -278,7 +262,7 @@ impl SwarmClient {
         }
     }
 
-    fn draw_replica(&mut self) -> ReadFrom {
+    pub(super) fn draw_replica(&mut self) -> ReadFrom {
         if self.sometimes(FollowerReads, 30) {
             ReadFrom::AnyReplica
         } else if self.sometimes(StaleReads, 30) {
