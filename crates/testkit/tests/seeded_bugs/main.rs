@@ -5,3 +5,4 @@
 mod narrowed;
 mod placement;
 mod search;
+mod seeds;

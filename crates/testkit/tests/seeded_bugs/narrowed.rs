@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use kiva_base::flaw::SeededFlaws;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_testkit::seeded_bug::SeededBug;
 use kiva_testkit::sim::cluster::WorkloadKind::{self, *};
@@ -17,6 +16,8 @@ use kiva_testkit::sim::{
 use kiva_testkit::witness::Witness;
 use kiva_testkit::workload::swarm::{SwarmFeature, SwarmFeatures};
 
+use crate::seeds;
+
 const SEEDS: u64 = 10;
 const FAULT_TIME: Duration = Duration::from_secs(15);
 
@@ -26,24 +27,17 @@ struct Narrowed(WorkloadKind, FaultProfile, fn(&mut SimConfig));
 /// `swarm` with just these features.
 struct SwarmOf(&'static [SwarmFeature]);
 
-/// Returns true if one of the first seeds fails with the bug, and passes without it. `run` gets the
-/// seed, and a function that plants the bug.
+/// Returns true if one of the first seeds shows the bug.
 fn is_found(
     bug: &dyn SeededBug,
     run: impl Fn(u64, &dyn Fn(&mut SimConfig)) -> Result<RunSummary, RunFailure>,
 ) -> bool {
-    let fails = |seed: &u64| {
-        let result = run(*seed, &|config| bug.plant(config));
-        kiva_txn::flaw::plant(SeededFlaws::NONE);
-        result.is_err()
-    };
     if let Ok(count) = std::env::var("KIVA_WITNESS_SEEDS") {
-        let found = (0..count.parse().expect("a number")).filter(fails).count();
+        let shows = |seed: &u64| seeds::find(bug, *seed..seed + 1, &run).is_ok();
+        let found = (0..count.parse().expect("a number")).filter(shows).count();
         println!("{bug:?}: {found} of {count} seeds");
     }
-    let Some(seed) = (0..SEEDS).find(fails) else { return false };
-    assert_eq!(run(seed, &|_| {}).err(), None, "seed {seed} fails without the bug too");
-    true
+    seeds::find(bug, 0..SEEDS, run).inspect_err(|reason| println!("{bug:?}: {reason}")).is_ok()
 }
 
 impl<F: SeededBug> Witness<F> for Narrowed {
@@ -62,8 +56,7 @@ impl<F: SeededBug> Witness<F> for Narrowed {
 impl<F: SeededBug> Witness<F> for SwarmOf {
     fn finds(self, bug: F) -> bool {
         is_found(&bug, |seed, plant| {
-            let enabled = self.0.iter().copied().collect();
-            let features = SwarmFeatures { enabled, ..SwarmFeatures::of_seed(seed) };
+            let features = SwarmFeatures::of_seed(seed).only(self.0);
             simulate_swarm(seed, &features, Duration::from_secs(1), &EventTrace::disabled(), plant)
         })
     }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use kiva_base::flaw::SeededFlaws;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_scheduler::flaw::SchedulerFlaw;
@@ -15,6 +14,8 @@ use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_swa
 use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
 use kiva_testkit::workload::swarm::{SwarmFeature, SwarmFeatures};
 use kiva_txn::flaw::TxnFlaw;
+
+use crate::seeds;
 
 /// Maximum number of seeds per bug: some minutes.
 const SEEDS_MAX: u64 = 3_000;
@@ -47,7 +48,9 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
         StoreFlaw::LaggingPeerRemoved
         | StoreFlaw::NewMemberToldRemoved
         | StoreFlaw::ReadOfDeletedReplica => WorkloadKind::Membership,
-        StoreFlaw::SnapshotWithoutGcWatermark | StoreFlaw::FollowerReadTsLost => WorkloadKind::Bank,
+        StoreFlaw::SnapshotWithoutGcWatermark | StoreFlaw::FollowerReadTsLost => {
+            WorkloadKind::Commits
+        }
         _ => WorkloadKind::ALL[(seed % WorkloadKind::ALL.len() as u64) as usize],
     }
 }
@@ -78,7 +81,7 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
 fn find_bugs<F: SeededBug + Copy>(flaws: &[F], choose: impl Fn(F, u64) -> (WorkloadKind, u64)) {
     search(flaws, |flaw, seed, plant| {
         let (kind, seconds) = choose(flaw, seed);
-        simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::with_limit(0), plant)
+        simulate(seed, kind, Duration::from_secs(seconds), &EventTrace::disabled(), plant)
             .map_err(|failure| RunFailure(format!("{}: {failure}", kind.name())))
     });
 }
@@ -94,18 +97,7 @@ fn search<F: SeededBug + Copy>(
     let is_chosen = |flaw: &&F| chosen.as_ref().is_none_or(|name| *name == format!("{flaw:?}"));
     let mut missed = Vec::new();
     for &flaw in flaws.iter().filter(is_chosen) {
-        let run = |seed, bug: Option<&dyn SeededBug>| {
-            let result = run_seed(flaw, seed, &|config| {
-                bug.inspect(|bug| bug.plant(config));
-            });
-            kiva_txn::flaw::plant(SeededFlaws::NONE);
-            Some(format!("seed {seed}, {}", result.err()?.0.lines().next().unwrap_or_default()))
-        };
-        let found = (0..SEEDS_MAX).find_map(|seed| Some((seed, run(seed, Some(&flaw))?)));
-        let verdict = found.ok_or("not found".to_owned()).and_then(|(seed, failure)| {
-            run(seed, None).map_or(Ok(failure), |own| Err(format!("fails without the bug: {own}")))
-        });
-        match verdict {
+        match seeds::find(&flaw, 0..SEEDS_MAX, |seed, plant| run_seed(flaw, seed, plant)) {
             Ok(failure) => println!("{flaw:?}: {failure}"),
             Err(reason) => {
                 println!("{flaw:?}: {reason}");
@@ -142,9 +134,8 @@ fn every_seeded_bug_of_transactions_is_found() {
     let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
     search(&rare, |flaw, seed, plant| {
-        let none = SwarmFeatures { enabled: Default::default(), ..SwarmFeatures::of_seed(seed) };
-        let features = none.with(swarm_features(flaw).unwrap_or_default());
-        simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::with_limit(0), plant)
+        let features = SwarmFeatures::of_seed(seed).only(swarm_features(flaw).unwrap_or_default());
+        simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), plant)
     });
     find_bugs(&common, |flaw, _| {
         let workload = match flaw {
@@ -160,13 +151,14 @@ fn every_seeded_bug_of_transactions_is_found() {
             | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,
             TxnFlaw::ReservationsIgnored => WorkloadKind::Rivals,
             TxnFlaw::LockExcusesConflict
+            | TxnFlaw::RepeatedCommitReturnsNewTs
             | TxnFlaw::AtomicIgnoresRead
             | TxnFlaw::FallbackForEveryClient
             | TxnFlaw::CommitWaitGivesUp
             | TxnFlaw::ReservationRefusesAll
             | TxnFlaw::RepetitionSoughtTooLate
             | TxnFlaw::ResumedCommitFailsAlone => WorkloadKind::Swarm,
-            _ => WorkloadKind::Bank,
+            _ => WorkloadKind::Commits,
         };
         (workload, 12)
     });
