@@ -120,9 +120,8 @@ impl CiRun<'_> {
             let own = steps.iter().filter(|step| step.lane == *lane);
             Vec::from_iter(own.map(|step| StepReport(step, self.run_step(step, place))))
         };
-        let mut reports = run_lane(&Lane::First);
-        reports.extend(runtime::map_at_once(&Lane::PARALLEL, run_lane).into_iter().flatten());
-        reports
+        let run_stage = |lanes| runtime::map_at_once(lanes, run_lane);
+        Lane::STAGES.into_iter().flat_map(run_stage).flatten().collect()
     }
 
     fn run_step(&self, step: &'static CiStep, lane: Lane) -> Verdict {
@@ -282,7 +281,8 @@ mod tests {
         let budget = |lane| -> u64 {
             landing.iter().filter(|step| step.lane == lane).map(|step| step.budget).sum()
         };
-        assert!(Lane::PARALLEL.iter().all(|lane| budget(Lane::First) + budget(*lane) <= 60));
+        let longest = |lanes: &[Lane]| lanes.iter().copied().map(budget).max().unwrap();
+        assert!(Lane::STAGES.map(longest).iter().sum::<u64>() <= 60);
     }
 
     #[test]

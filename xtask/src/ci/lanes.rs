@@ -14,8 +14,11 @@ use crate::compat;
 /// Place where a step runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Lane {
-    /// Alone, before the other lanes. Builds would hold these up at cargo's lock.
+    /// Before the tests. Builds would hold these up at cargo's lock.
     First,
+    /// Beside the first lane, for builds in other directories: each fills the other's downloads and
+    /// serial parts. Its output is in a file.
+    OtherBuilds,
     /// With its output on the terminal.
     Foreground,
     /// With its output in a file, which is printed if it fails.
@@ -25,8 +28,9 @@ pub(super) enum Lane {
 }
 
 impl Lane {
-    /// Lanes that run at the same time.
-    pub(super) const PARALLEL: [Self; 3] = [Self::Foreground, Self::Background, Self::Idle];
+    /// Lanes that run at the same time, in two stages.
+    pub(super) const STAGES: [&[Self]; 2] =
+        [&[Self::First, Self::OtherBuilds], &[Self::Foreground, Self::Background, Self::Idle]];
 
     /// Runs a step in a process of its own, by the program `xtask`; false when it failed.
     pub(super) fn run(self, root: &Path, xtask: &Path, step: &str) -> Result<bool> {
@@ -35,7 +39,7 @@ impl Lane {
         // With this variable a suite fails where it would skip a part.
         command.args(["ci", "--execute", step]).current_dir(root).env("CI", "true");
         let log = compat::target_dir(root)?.join(format!("ci/{step}.log"));
-        let has_log = matches!(self, Self::Background | Self::Idle);
+        let has_log = !matches!(self, Self::First | Self::Foreground);
         if has_log {
             fs::create_dir_all(log.with_file_name(""))?;
             let file =

@@ -75,6 +75,11 @@ impl StepContext<'_> {
         passes(&mut self.compat_part(part)?)
     }
 
+    /// Runs its part `build`, which needs no binary.
+    pub(super) fn build_clients(&self) -> Result<bool> {
+        passes(self.command("compat/run build")?.env("CARGO_TARGET_DIR", self.compat_dir()?))
+    }
+
     /// Runs its part `grpc`, with an example that the workspace has built already.
     pub(super) fn grpc(&self) -> Result<bool> {
         let proxy = self.build("--example proxy", "debug/examples/proxy")?;
@@ -110,8 +115,12 @@ impl StepContext<'_> {
 
     fn compat_part(&self, part: &str) -> Result<Command> {
         let mut run = self.with_binaries(&format!("compat/run {part}"))?;
-        run.env("CARGO_TARGET_DIR", compat::target_dir(self.root)?.join("compat"));
+        run.env("CARGO_TARGET_DIR", self.compat_dir()?);
         Ok(run)
+    }
+
+    fn compat_dir(&self) -> Result<PathBuf> {
+        Ok(compat::target_dir(self.root)?.join("compat"))
     }
 
     fn with_binaries(&self, line: &str) -> Result<Command> {

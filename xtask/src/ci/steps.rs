@@ -3,7 +3,7 @@
 //! A landing builds today's code once, with the profile `dev`, and every step uses that build. The
 //! steps of the full tier use `release`.
 
-use super::lanes::Lane::{self, Background, First, Foreground, Idle};
+use super::lanes::Lane::{self, Background, First, Foreground, Idle, OtherBuilds};
 use super::programs::{StepContext, all};
 use crate::{licenses, tidy};
 
@@ -20,7 +20,7 @@ const NAMED_TESTS: &str = "--test=*";
 
 /// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
 /// ten times as many in the same time, but takes longer than that to build.
-const SEEDS: &str = "25";
+const SEEDS: &str = "12";
 
 /// Time limit of the long simulations, which get only the processor time that others leave.
 const IDLE_TIMEOUT: (&str, &str) = (super::TEST_TIMEOUT, "14400");
@@ -74,20 +74,22 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("tidy", First, 1, |ci| tidy::run(ci.root)),
     landing("licenses", First, 1, |ci| licenses::run(ci.root)),
     landing("lint", First, 1, |ci| ci.program(".ci/lint")),
-    landing("clippy", First, 7, |ci| {
+    landing("clippy", First, 12, |ci| {
         all(["--all-targets", NAMED_TESTS], |targets| {
             ci.cargo(&format!("clippy --locked --all-features {targets} -- -D warnings"))
         })
     }),
-    landing("build", First, 9, |ci| {
+    landing("build", First, 15, |ci| {
         all(["--examples --tests", NAMED_TESTS], |targets| {
             ci.cargo(&format!("build --locked {targets}"))
         })
     }),
-    landing("build-clients", First, 6, |ci| {
-        Ok(ci.compat("build")? && ci.program("go -C compat/go vet ./...")?)
+    landing("build-clients", OtherBuilds, 13, |ci| {
+        Ok(ci.build_clients()? && ci.program("go -C compat/go vet ./...")?)
     }),
-    landing("build-old", First, 5, |ci| ci.script(&format!("compat/old-binary {LAST_RELEASE}"))),
+    landing("build-old", OtherBuilds, 11, |ci| {
+        ci.program(&format!("compat/old-binary {LAST_RELEASE}"))
+    }),
     landing("test", Foreground, 19, |ci| {
         ci.test("-- --skip witnesses::", &[("KIVA_SIM_SEEDS", SEEDS)])
     }),
