@@ -99,6 +99,8 @@ kiva_base::seeded_flaws! {
         RepetitionSoughtTooLate,
         /// A resumed transaction fails, and is rolled back, whatever other processes do with it.
         ResumedCommitFailsAlone,
+        /// A lock that is newer than the commit of its transaction can never be resolved.
+        LateLockStays,
     }
 }
 

@@ -18,10 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_api::store::TxnDecision;
-use kiva_base::{EncodedKey, Key, KeyRange, Timestamp};
+use kiva_base::{EncodedKey, Key, KeyError, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::commit::{check_commit_ts, commit_key};
+use crate::flaw::{self, TxnFlaw};
 use crate::limits::{RESOLVE_KEY_BYTES_MAX, RESOLVE_LOCKS_EXAMINED_MAX, RESOLVE_LOCKS_MAX};
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord, decode_lock_entry};
@@ -97,7 +98,7 @@ pub fn resolve(
         }
         let resolved = match lock.decision {
             TxnDecision::Committed(commit_ts) => {
-                commit_key(&reader, &mut writer, &lock.key, lock.start_ts, commit_ts)?.map(drop)
+                commit_lock(&reader, &mut writer, lock, commit_ts)?.map(drop)
             }
             TxnDecision::RolledBack => {
                 roll_back_key(&reader, &mut writer, &lock.key, lock.start_ts)?
@@ -108,6 +109,28 @@ pub fn resolve(
         }
     }
     Ok(Outcome { batch: writer.into_batch(), reply: Ok(()) })
+}
+
+/// Commits a lock of a committed transaction, if need be at the lock's own minimum.
+///
+/// A range deletion removes a commit record, and a repeated prewrite then locks the key again, with
+/// a minimum above the commit. A refusal would leave that lock for good, and readers below its
+/// minimum have ignored it. Only the primary of a two-phase commit refuses: it decides by itself.
+fn commit_lock(
+    reader: &MvccReader<'_>,
+    writer: &mut MvccWriter,
+    LockToResolve { key, start_ts, .. }: &LockToResolve,
+    commit_ts: Timestamp,
+) -> Result<KeyResult<Timestamp>, TxnError> {
+    let committed = commit_key(reader, writer, key, *start_ts, commit_ts)?;
+    if let Err(KeyError::CommitTsExpired { min_commit_ts, .. }) = committed
+        && let Some(lock) = reader.own_lock(&key.encode(), *start_ts)?
+        && (lock.primary != *key || lock.async_commit.is_some())
+        && !flaw::has(TxnFlaw::LateLockStays)
+    {
+        return commit_key(reader, writer, key, *start_ts, min_commit_ts);
+    }
+    Ok(committed)
 }
 
 /// Returns true if the transaction has neither lock nor record on the key.

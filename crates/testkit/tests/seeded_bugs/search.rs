@@ -60,6 +60,10 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
     use SwarmFeature::*;
     match flaw {
         TxnFlaw::RenewedLockUnchecked => Some(&[Puts, LockingScans, SlowTxns, Crashes]),
+        TxnFlaw::LateLockStays => Some(&[Gets, Puts, Service, RangeDeletions]),
+        TxnFlaw::CommitTsBeforeMaxTsSync => {
+            Some(&[Gets, Puts, OnePhase, AsyncCommit, RustClient, SlowTxns, SchedulerOutages])
+        }
         TxnFlaw::ImportNotedByCaller => Some(&[Gets, Scans, Deletes, Imports, Disconnects]),
         TxnFlaw::RollbackReplacesRecord => Some(&[
             Gets,

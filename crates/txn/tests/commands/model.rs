@@ -641,7 +641,9 @@ impl World {
         let equals_start_ts = self.equals_start_ts;
         let result = all_or_none(&mut self.model, keys, |key, model| {
             if commits {
-                model.commit(start_ts(txn), commit_ts(txn, equals_start_ts))
+                let follower = model.lock.as_ref().filter(|it| it.primary != *key || it.is_async);
+                let least = follower.map_or(Timestamp::ZERO, |lock| lock.min_commit_ts);
+                model.commit(start_ts(txn), commit_ts(txn, equals_start_ts).max(least))
             } else {
                 model.roll_back(key, start_ts(txn), false)
             }

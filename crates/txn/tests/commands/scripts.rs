@@ -33,4 +33,5 @@ kiva_testkit::witnesses! {
     TxnFlaw::RepeatedCommitReturnsNewTs => script("commit/basics"),
     TxnFlaw::PessimisticLockIgnoresConflict => script("pessimistic_lock/basics"),
     TxnFlaw::PrewriteIgnoresLostLock => script("prewrite/pessimistic"),
+    TxnFlaw::LateLockStays => script("resolve/late_lock"),
 }
