@@ -138,8 +138,8 @@ fn atomic_operations_apply_in_their_order_to_the_value_before_the_commit() {
             "9223372036854775957",
         ]) {
             let mut run = Run::with_rival();
-            run.txn(10, &steps);
-            run.version("a", 10, 20, left);
+            run.txn(13, &steps);
+            run.version("a", 13, 20, left);
             if Some(left) == result {
                 run.assert_accepted()
             } else {
