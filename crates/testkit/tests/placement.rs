@@ -254,7 +254,7 @@ fn isolation_gives_way_to_a_new_number_of_replicas() {
 /// Adds these milliseconds to the syncs of three stores. Returns the ticks that outliers have spent
 /// with leaders, and without.
 fn outlier_ticks(seed: u64, sync_ms: [u64; 3]) -> [u64; 2] {
-    let mut sim = SimContext::new(seed, EventTrace::default());
+    let mut sim = SimContext::new(seed, EventTrace::disabled());
     let mut config = SimConfig::random(&sim.rng);
     config.stores = 3;
     config.scheduler_places = true;

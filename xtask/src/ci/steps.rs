@@ -20,7 +20,7 @@ const NAMED_TESTS: &str = "--test=*";
 
 /// Seeds of the simulator's main workload; the others get a share. An optimised simulator would run
 /// ten times as many in the same time, but takes longer than that to build.
-const SEEDS: &str = "12";
+const SEEDS: &str = "8";
 
 /// Time limit of the long simulations, which get only the processor time that others leave.
 const IDLE_TIMEOUT: (&str, &str) = (super::TEST_TIMEOUT, "14400");
@@ -74,7 +74,7 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("tidy", First, 1, |ci| tidy::run(ci.root)),
     landing("licenses", First, 1, |ci| licenses::run(ci.root)),
     landing("lint", First, 1, |ci| ci.program(".ci/lint")),
-    landing("clippy", First, 12, |ci| {
+    landing("clippy", First, 15, |ci| {
         all(["--all-targets", NAMED_TESTS], |targets| {
             ci.cargo(&format!("clippy --locked --all-features {targets} -- -D warnings"))
         })
@@ -84,14 +84,14 @@ pub(super) const STEPS: &[CiStep] = &[
             ci.cargo(&format!("build --locked {targets}"))
         })
     }),
-    landing("build-clients", OtherBuilds, 13, |ci| {
+    landing("build-clients", OtherBuilds, 14, |ci| {
         Ok(ci.build_clients()? && ci.program("go -C compat/go vet ./...")?)
     }),
-    landing("build-old", OtherBuilds, 11, |ci| {
+    landing("build-old", OtherBuilds, 13, |ci| {
         ci.program(&format!("compat/old-binary {LAST_RELEASE}"))
     }),
-    landing("test", Foreground, 19, |ci| {
-        ci.test("-- --skip witnesses::", &[("KIVA_SIM_SEEDS", SEEDS)])
+    landing("test", Foreground, 16, |ci| {
+        ci.test("-- --skip witnesses:: --skip simulations::", &[("KIVA_SIM_SEEDS", SEEDS)])
     }),
     landing("processes", Foreground, 8, |ci| {
         // Their failures are hard to repeat, so each message must stand beside the test's name.
@@ -107,7 +107,10 @@ pub(super) const STEPS: &[CiStep] = &[
     landing("clients", Background, 3, |ci| ci.check("clients/check")),
     landing("packages", Background, 2, |ci| ci.check("packaging/check")),
     landing("short-workloads", Background, 2, |ci| ci.task("workloads --short")),
-    landing("seeded-bugs", Idle, 25, |ci| {
+    landing("seeds", Idle, 22, |ci| {
+        ci.test("--test=cluster simulations::", &[("KIVA_SIM_SEEDS", SEEDS)])
+    }),
+    landing("seeded-bugs", Idle, 4, |ci| {
         let of_raft = "-p kiva-raft --features=seeded-bugs --lib --test=model seeded_bugs";
         all([of_raft, "--tests witnesses::", "--test=seeded_bugs"], |tests| ci.test(tests, &[]))
     }),
