@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use kiva_base::Clock;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
+use kiva_durable::Audience;
 use kiva_net::{CertificateAuthority, CertificateUse, IssuedCertificate, Validity};
 use kiva_server_rpc::clock::SystemClock;
 
@@ -187,8 +188,7 @@ impl CaDirectory {
         let list = ca.revoke(previous.as_deref(), &[read(file)?], now_s());
         let list =
             list.map_err(|error| exit::from_certificate(error).with_context(file.display()))?;
-        let next = path.with_extension("new");
-        fs::write(&next, list).and_then(|()| fs::rename(&next, &path)).map_err(failed(&path))?;
+        kiva_durable::write(&path, list, Audience::Umask).map_err(failed(&path))?;
         Ok(path)
     }
 
@@ -228,12 +228,15 @@ fn create_files(files: &[(PathBuf, &str, u32)]) -> Result<Vec<PathBuf>, CliError
     let mut created = Vec::new();
     for (path, text, mode) in files {
         let mut create = || {
-            path.parent().map(fs::create_dir_all).transpose()?;
+            if let Some(folder) = path.parent() {
+                kiva_durable::create_folder(folder, Audience::Umask)?;
+            }
             let mut file =
                 OpenOptions::new().write(true).create_new(true).mode(*mode).open(path)?;
             created.push(path.clone());
             file.write_all(text.as_bytes())?;
-            file.sync_all()
+            file.sync_all()?;
+            kiva_durable::sync_name(path)
         };
         if let Err(error) = create() {
             for path in created {

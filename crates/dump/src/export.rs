@@ -17,6 +17,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, counted, note, thousands};
 use kiva_console::progress;
 use kiva_console::range::{range, range_of_flags};
+use kiva_durable::{Audience, PendingFile};
 use serde_json::json;
 
 use super::rows::{FormatArgs, RowLayout, RowWriter, TTL};
@@ -254,27 +255,11 @@ impl ExportTarget {
                 copy(source, range, layout, &mut stream, bar).await
             }
             Self::File(path) => {
-                let mut partial = path.clone().into_os_string();
-                partial.push(".partial");
-                let partial = PathBuf::from(partial);
-                let mut file = File::create(&partial).map_err(|error| cannot(path, error))?;
-                let copied = copy(source, range, layout, &mut file, bar).await;
-                let finish = || {
-                    // Keeps the permissions of a replaced file.
-                    if let Ok(replaced) = fs::metadata(path) {
-                        file.set_permissions(replaced.permissions())?;
-                    }
-                    fs::rename(&partial, path)
-                };
-                let result = copied.and_then(|copied| {
-                    finish().map_err(|error| cannot(path, error)).map(|()| copied)
-                });
-                if result.is_err() {
-                    // An incomplete file is useless. If this fails, its name still marks it as
-                    // partial.
-                    let _ = fs::remove_file(&partial);
-                }
-                result
+                let created = PendingFile::create(path, "partial", Audience::Umask);
+                let mut pending = created.map_err(|error| cannot(path, error))?;
+                let copied = copy(source, range, layout, pending.file(), bar).await?;
+                pending.finish().map_err(|error| cannot(path, error))?;
+                Ok(copied)
             }
         }
     }

@@ -4,7 +4,7 @@
 //! binaries find the log without the flag, and no member takes another's log, or an unmounted disk,
 //! for its own. Nothing else in `--wal-dir` is touched: it may have the log of etcd.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -120,8 +120,7 @@ fn replace_link(directory: &Path, target: &Path) -> io::Result<()> {
         fs::remove_file(&new)?;
     }
     symlink(target, &new)?;
-    fs::rename(&new, directory.join(LOG_FOLDER))?;
-    File::open(directory)?.sync_all()
+    kiva_durable::rename(&new, &directory.join(LOG_FOLDER))
 }
 
 /// Folder of a log on another disk than its data. Writes stop when the log's disk is nearly full,

@@ -1,10 +1,12 @@
 //! Keeps the folders of a data directory from other local users: they have all values, password
 //! hashes, and the key that signs tokens.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+
+use kiva_durable::Audience;
 
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, SNAPSHOT_FOLDER};
 
@@ -15,7 +17,7 @@ const OTHERS: u32 = 0o007;
 /// only. Existing folders of the replicas are closed to others; access of the group may be
 /// intended, and stays.
 pub fn create_engine_folder(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory.join(ENGINE_FOLDER))?;
+    kiva_durable::create_folder(&directory.join(ENGINE_FOLDER), Audience::Owner)?;
     for folder in [ENGINE_FOLDER, LOG_FOLDER, SNAPSHOT_FOLDER] {
         let path = directory.join(folder);
         let Ok(mode) = fs::metadata(&path).map(|it| it.permissions().mode()) else { continue };

@@ -12,11 +12,12 @@
 //! | present | changed otherwise | is refused: either may have the newer data |
 //! | from `--restore-from`, or with that flag | changed in any way | is refused |
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, BufReader, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufReader};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kiva_durable::Audience;
 pub use kiva_etcd::backup::directory::StoredCluster;
 use kiva_etcd::backup::directory::{DataOrigin, EtcdDirectoryError, EtcdLog};
 use kiva_etcd::backup::{self, BackupFacts, EtcdBackupError};
@@ -102,7 +103,7 @@ pub fn prepare(
     wal: &Path,
     scope: ImportScope,
 ) -> Result<Option<EtcdDatabase>, TakeoverError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    kiva_durable::create_folder(directory, Audience::Owner)?;
     for folder in fs::read_dir(directory)?.flatten().map(|entry| entry.path()) {
         if folder.join(DATABASE).exists() {
             tracing::warn!(
@@ -252,11 +253,10 @@ fn move_aside(directory: &Path, target: &Path) -> Result<(), TakeoverError> {
         check_unlocked(&lock)?;
     }
     tracing::warn!(?target, "a snapshot was restored here: moving the earlier data aside");
-    DirBuilder::new().recursive(true).mode(0o700).create(target)?;
+    kiva_durable::create_folder(target, Audience::Owner)?;
     for folder in [ENGINE_FOLDER, LOG_FOLDER, SNAPSHOT_FOLDER, ETCD_FOLDER] {
         if directory.join(folder).exists() {
-            fs::rename(directory.join(folder), target.join(folder))?;
-            File::open(directory)?.sync_all()?;
+            kiva_durable::rename(&directory.join(folder), &target.join(folder))?;
         }
     }
     Ok(())
@@ -273,9 +273,5 @@ fn forget_cluster(directory: &Path) -> io::Result<()> {
 }
 
 fn save(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(directory.join(name))?;
-    File::open(directory)?.sync_all()
+    kiva_durable::write(&directory.join(name), content, Audience::Owner)
 }

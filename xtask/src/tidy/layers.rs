@@ -21,6 +21,7 @@ const TABLE: &[Row] = &[
     row("base", ""),
     row("proto", ""),
     row("metrics", ""),
+    row("durable", ""),
     row("http2", ""),
     row("net", "http2"),
     row("raft", ""),
@@ -28,10 +29,10 @@ const TABLE: &[Row] = &[
     row("auth", "base"),
     row("status", "base"),
     row("api", "base proto"),
-    row("engine", "base"),
+    row("engine", "base durable"),
     row("txn", "base api engine"),
     row("coprocessor", "base api engine txn"),
-    row("raftlog", "base metrics raft"),
+    row("raftlog", "base metrics raft durable"),
     row("raftstore", "base proto metrics raft engine raftlog"),
     row("kv", "base metrics api engine txn coprocessor raftstore"),
     row("scheduler", "base auth proto metrics api engine raftlog raftstore"),
@@ -42,7 +43,10 @@ const TABLE: &[Row] = &[
         "base proto api status engine txn raft raftlog raftstore kv scheduler etcd client",
     ),
     row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
-    row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
+    row(
+        "server-transport",
+        "base proto metrics net raft engine raftlog raftstore server-rpc durable",
+    ),
     row("backup", "base client"),
     row("txn-service", "base client"),
     row("server-txn", "base proto net auth kv client txn-service server-rpc"),
@@ -64,17 +68,17 @@ const TABLE: &[Row] = &[
     row(
         "server",
         "base proto net raft api engine txn raftlog raftstore kv scheduler etcd client server-rpc \
-         control server-transport server-etcd server-store server-scheduler",
+         control server-transport server-etcd server-store server-scheduler durable",
     ),
     row("node", "base client net server-rpc server-store server-scheduler server"),
     row("kiva", "client node"),
     row("console", "base client net"),
     row("bench", "base client console net proto"),
-    row("dump", "base client console"),
+    row("dump", "base client console durable"),
     row(
         "cli",
         "backup base auth bench client console dump net node server-rpc server-etcd server-store \
-         server-scheduler server status",
+         server-scheduler server status durable",
     ),
     row(
         "testkit",

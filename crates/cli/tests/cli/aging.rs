@@ -165,12 +165,8 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
 /// Returns commands of a shell after which reads of tables fail while the file `switch` exists.
 #[cfg(target_os = "linux")]
 fn with_read_errors(switch: &Path) -> String {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/read_errors.c");
-    let switch = text(switch);
-    format!(
-        "cc -shared -fPIC -o '{switch}.so' '{source}'; \
-         export LD_PRELOAD='{switch}.so' FAIL_READS_IF='{switch}'"
-    )
+    let preload = crate::process::preload("read_errors", switch.parent().expect("a folder"));
+    format!("{preload}; export FAIL_READS_IF='{}'", text(switch))
 }
 
 #[cfg(target_os = "linux")]

@@ -24,6 +24,7 @@
 //! | `upgrade` | cluster versions, drains, checks of the configuration |
 //! | `zones` | preferred zones, and the settings for distant stores |
 //! | `readme` | examples of the README |
+//! | `durable` | syncs of new files and folders |
 //! | `crash` | durability after `kill -9` under write load |
 
 mod accounts;
@@ -34,6 +35,8 @@ mod cluster;
 mod connecting;
 mod crash;
 mod ctl;
+#[cfg(target_os = "linux")]
+mod durable;
 mod etcd;
 mod files;
 mod help;

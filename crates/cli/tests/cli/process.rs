@@ -40,10 +40,7 @@ impl Server {
 
     /// Starts `kiva`, or the binary in `KIVA_BIN`, after commands of a shell that set its limits.
     pub(crate) fn start_after(script: &str, args: &[&str]) -> Self {
-        let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", &format!(r#"{script}; exec "$@""#), "sh"]).arg(binary).args(args);
-        Self::spawn(shell, args, READY)
+        Self::spawn(command_after(script, args), args, READY)
     }
 
     fn spawn(mut command: Command, args: &[&str], mark: &str) -> Self {
@@ -157,6 +154,25 @@ impl CommandResult {
     }
 }
 
+/// Compiles `NAME.c` of this folder into `folder`, and returns commands of a shell that preload it.
+#[cfg(target_os = "linux")]
+pub(crate) fn preload(name: &str, folder: &std::path::Path) -> String {
+    let source = format!("{}/tests/cli/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let library = format!("{}/{name}.so", folder.display());
+    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]).status();
+    assert!(compiled.expect("a C compiler").success());
+    format!("export LD_PRELOAD='{library}'")
+}
+
+/// Runs `kiva` to its end, like [`Server::start_after`].
+#[cfg(target_os = "linux")]
+pub(crate) fn kiva_after(script: &str, args: &[&str]) -> CommandResult {
+    let output = command_after(script, args).output().expect("the binary was built");
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into());
+    CommandResult { code: output.status.code(), stdout, stderr }
+}
+
 /// Runs `kiva` to its end.
 pub(crate) fn kiva(args: &[&str]) -> CommandResult {
     kiva_with_input(args, |_| ())
@@ -180,6 +196,13 @@ pub(crate) fn kiva_with_input(args: &[&str], write: impl FnOnce(&mut ChildStdin)
         stdout: String::from_utf8(output.stdout).expect("tests ask for text only"),
         stderr: String::from_utf8(output.stderr).expect("messages are text"),
     }
+}
+
+fn command_after(script: &str, args: &[&str]) -> Command {
+    let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &format!(r#"{script}; exec "$@""#), "sh"]).arg(binary).args(args);
+    shell
 }
 
 /// Returns the command for `kiva`, started by a shell that ignores SIGXFSZ. The process inherits

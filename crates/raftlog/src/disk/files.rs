@@ -8,9 +8,9 @@
 //! it is locked too where possible, and neither version opens a directory that the other one uses.
 //! Where directories cannot be locked, earlier versions do not start.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs, statvfs};
 use rustix::io::{Errno, retry_on_intr};
+
+use kiva_durable::Audience;
 
 use super::runtime::pause;
 use super::{Disk, DiskCounters, DiskFile, FileName, OpenMode, Space};
@@ -72,7 +74,8 @@ impl FileDisk {
 
     /// Like [`open`](Self::open), with options.
     pub fn open_with(path: &Path, options: FileDiskOptions) -> io::Result<Self> {
-        create_directory(path).map_err(|error| with_path("create", path, error))?;
+        kiva_durable::create_folder(path, Audience::Owner)
+            .map_err(|error| with_path("create", path, error))?;
         let handle = File::open(path).map_err(|error| with_path("open", path, error))?;
         let locks = (lock(&handle), lock_file(path));
         let lock = match locks {
@@ -296,22 +299,6 @@ fn write_zeros(file: &File, mut from: u64, to: u64) -> io::Result<()> {
         from += size;
     }
     Ok(())
-}
-
-/// Creates a directory and its parents for the owner only, and makes each name durable.
-fn create_directory(path: &Path) -> io::Result<()> {
-    if path.as_os_str().is_empty() || path.is_dir() {
-        return Ok(());
-    }
-    let above = path.parent().filter(|above| !above.as_os_str().is_empty());
-    let above = above.unwrap_or(Path::new("."));
-    create_directory(above)?;
-    match DirBuilder::new().mode(0o700).create(path) {
-        Ok(()) => File::open(above)?.sync_all(),
-        // Another process created it meanwhile.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 /// Adds the action and the path to an error, and keeps its kind.

@@ -9,9 +9,10 @@
 //! The check changes no file, except that it removes the remains of an unfinished creation.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
+use kiva_durable::Audience;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{CheckedTables, Tolerance};
@@ -53,7 +54,7 @@ pub(in crate::tree) fn check(
     path: &Path,
     tolerance: Tolerance,
 ) -> Result<(Option<ExistingTree>, File), EngineError> {
-    fs::create_dir_all(path).map_err(|e| io_error("make", path, e))?;
+    kiva_durable::create_folder(path, Audience::Umask).map_err(|e| io_error("make", path, e))?;
     let names = names(path)?;
     let complete = names.iter().any(|name| name == MARKER);
     if complete {
@@ -85,19 +86,10 @@ pub(crate) fn write_marker(path: &Path, format: TreeFormat) -> Result<(), Engine
         TreeFormat::Separated => SEPARATED_FORMAT,
         TreeFormat::Current => FORMAT,
     };
-    let new = path.join(MARKER_NEW);
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&new)?;
-        writeln!(file, "{FORMAT_PREFIX}{number}")?;
-        file.sync_all()?;
-        fs::rename(&new, path.join(MARKER))?;
-        File::open(path)?.sync_all()?;
-        if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            File::open(parent)?.sync_all()?;
-        }
-        Ok(())
-    };
-    write().map_err(|error| io_error("write", &path.join(MARKER), error))
+    let marker = path.join(MARKER);
+    kiva_durable::write(&marker, format!("{FORMAT_PREFIX}{number}\n"), Audience::Umask)
+        .and_then(|()| kiva_durable::sync_name(path))
+        .map_err(|error| io_error("write", &marker, error))
 }
 
 fn lock(path: &Path) -> Result<File, EngineError> {
