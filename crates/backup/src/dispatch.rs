@@ -121,7 +121,9 @@ impl BackupJob<'_> {
         let began = self.elapsed();
         let mut outcome =
             decode(client.run_backup_task(&store, to_json(&order).into(), timeout).await);
-        if let (Ok(result), Some(folder), None) = (&outcome, probed, worker.is_fit.get())
+        // Also if the store has proved unfit while this task was running.
+        if let (Ok(result), Some(folder)) = (&outcome, probed)
+            && worker.is_fit.get() != Some(true)
             && let Err(error) = self.location.check_readable(&folder, &result.files).await
         {
             outcome = Err(TaskError::Unfit(format!("its files are not readable here: {error}")));

@@ -59,3 +59,28 @@ async fn a_key_does_not_reach_the_stores_without_tls() {
     site.fails(&format!("{create} --via stores"), 1, "only over TLS");
     assert_eq!(site.json(&create)["records"], 1);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_keeps_no_file_that_only_the_store_can_read() {
+    use crate::process::{Server, kiva_after, preload};
+
+    let (folder, path) = folder();
+    let script = preload("other_user", folder.path());
+    let line = "playground --stores 1 --port 0 --store-port 0 --status-port 0";
+    let as_other_user = format!("{script}; export OTHER_USER=1");
+    let server = Server::start_after(&as_other_user, &Vec::from_iter(line.split(' ')));
+    let ctl = |line: String| {
+        let line = format!("ctl --schedulers {} {line}", server.address);
+        kiva_after(&script, &Vec::from_iter(line.split(' ')))
+    };
+    // Several tasks run at once.
+    for key in ["a", "b", "c", "d"] {
+        ctl(format!("txn put {key} value")).done();
+        ctl(format!("region split {key} --mode txn")).done();
+    }
+    let created = ctl(format!("backup create {path}/backups"));
+    assert!(created.stderr.contains("its files are not readable here"), "{created:?}");
+    created.done();
+    ctl(format!("backup verify {path}/backups")).done();
+}
