@@ -45,7 +45,7 @@ pub(crate) struct Dispatcher {
 struct StoreWorker {
     slots: Semaphore,
     rate_limit: Option<Rc<RateLimit>>,
-    /// True if it has finished a task; false if it was unfit before that.
+    /// True if it has finished a task; false if it was unfit before that, or has hung.
     is_fit: Cell<Option<bool>>,
 }
 
@@ -82,7 +82,13 @@ impl BackupJob<'_> {
         task: &BackupTask,
     ) -> Result<Option<TaskResult>, BackupError> {
         let Some(dispatcher) = &self.dispatcher else { return Ok(None) };
-        self.retry(|| self.dispatch_once(dispatcher, client, key, task)).await
+        let mut failing_since = None;
+        loop {
+            match self.retry(|| self.dispatch_once(dispatcher, client, key, task)).await {
+                Ok(result) => return Ok(result),
+                Err(error) => self.location.wait_for_outage(error, &mut failing_since).await?,
+            }
+        }
     }
 
     async fn dispatch_once(
@@ -114,7 +120,7 @@ impl BackupJob<'_> {
         } else {
             None
         };
-        let location = self.location.share().await?;
+        let location = self.location.share(worker.is_fit.get() == Some(true)).await?;
         let order = TaskOrder { task, location, api_version: self.api_version, bytes_per_s };
         let paced = bytes_per_s.map_or(0, |rate| TASK_BYTES_MAX / rate.get());
         let timeout = TASK_TIMEOUT + Duration::from_secs(paced);
@@ -138,19 +144,29 @@ impl BackupJob<'_> {
                 self.clock().sleep(paid.saturating_sub(self.elapsed())).await;
                 Ok(Some(result))
             }
-            Err(TaskError::Unfit(cause)) => {
-                let cause = format!("store {} cannot do its part: {cause}", store.id);
-                if dispatcher.terms.are_required {
-                    return Err(BackupError::StoreUnfit(cause));
-                }
+            Err(TaskError::Unfit(cause)) if dispatcher.terms.are_required => {
+                Err(BackupError::StoreUnfit(unfit(store.id, &cause)))
+            }
+            Err(error) if dispatcher.terms.are_required => Err(error.into()),
+            // Each further task would wait just as long.
+            Err(TaskError::Unavailable(cause)) if self.elapsed() - began >= timeout => {
+                worker.is_fit.set(Some(false));
+                self.note_takeover(dispatcher, store.id, &cause);
+                Ok(None)
+            }
+            Err(TaskError::Unfit(cause) | TaskError::Outage(cause)) => {
                 worker.is_fit.set(worker.is_fit.get().or(Some(false)));
-                if !dispatcher.has_noted.replace(true) {
-                    self.progress
-                        .note(&format!("the data passes through this command, because {cause}"));
-                }
+                self.note_takeover(dispatcher, store.id, &cause);
                 Ok(None)
             }
             Err(error) => Err(error.into()),
+        }
+    }
+
+    fn note_takeover(&self, dispatcher: &Dispatcher, store: StoreId, cause: &str) {
+        if !dispatcher.has_noted.replace(true) {
+            let cause = unfit(store, cause);
+            self.progress.note(&format!("the data passes through this command, because {cause}"));
         }
     }
 
@@ -165,6 +181,10 @@ impl BackupJob<'_> {
         };
         dispatcher.workers.borrow_mut().entry(store).or_insert_with(new).clone()
     }
+}
+
+fn unfit(store: StoreId, cause: &str) -> String {
+    format!("store {store} cannot do its part: {cause}")
 }
 
 fn decode(answer: Result<Bytes, CallError>) -> TaskOutcome {

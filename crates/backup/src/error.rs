@@ -24,6 +24,8 @@ pub enum BackupError {
         path: String,
         /// Error of the system or the server.
         reason: String,
+        /// True during an outage of S3, or while it throttles.
+        is_temporary: bool,
     },
     /// File that a manifest or a listing names, and that does not exist.
     #[error("{file} is missing")]

@@ -10,6 +10,7 @@ mod shared;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 use std::{fmt, fs, io};
 
 use bytes::Bytes;
@@ -304,7 +305,7 @@ impl BackupLocation {
         path: &str,
         attempt: impl Fn() -> F,
     ) -> Result<T, BackupError> {
-        let started = runtime::now();
+        let mut failing_since = None;
         loop {
             let error = match attempt().await {
                 Ok(answer) => {
@@ -312,20 +313,33 @@ impl BackupLocation {
                     self.is_waiting.store(false, Ordering::Relaxed);
                     return Ok(answer);
                 }
-                Err(error) => error,
+                Err(error) => self.failed(action, path, &error),
             };
-            let is_temporary = !self.is_folder()
-                && s3::is_temporary(&error.to_string(), self.has_answered.load(Ordering::Relaxed));
-            let error = self.failed(action, path, &error);
-            let waited = runtime::now() - started;
-            if !is_temporary || !self.waits_for_outage || waited > S3_RETRY_FOR {
-                return Err(error);
-            }
-            if !self.is_waiting.swap(true, Ordering::Relaxed) {
-                (self.report_outage)(&error);
-            }
-            runtime::sleep((waited / 4).clamp(RETRY_PAUSE, S3_RETRY_PAUSE_MAX)).await;
+            self.wait_for_outage(error, &mut failing_since).await?;
         }
+    }
+
+    /// Waits before the next attempt of a request or a task, or returns the error if there is none.
+    pub(crate) async fn wait_for_outage(
+        &self,
+        error: BackupError,
+        failing_since: &mut Option<Instant>,
+    ) -> Result<(), BackupError> {
+        if !matches!(error, BackupError::Storage { is_temporary: true, .. })
+            || !self.waits_for_outage
+        {
+            return Err(error);
+        }
+        if failing_since.is_none() && !self.is_waiting.swap(true, Ordering::Relaxed) {
+            (self.report_outage)(&error);
+        }
+        let now = runtime::now();
+        let waited = now - *failing_since.get_or_insert(now);
+        if waited > S3_RETRY_FOR {
+            return Err(error);
+        }
+        runtime::sleep((waited / 4).clamp(RETRY_PAUSE, S3_RETRY_PAUSE_MAX)).await;
+        Ok(())
     }
 
     /// Returns the full path. Its parts are escaped, so no name in a manifest leaves the location.
@@ -350,7 +364,9 @@ impl BackupLocation {
             reason = reason.replace(secret, "[redacted]");
         }
         let path = format!("{self}/{path}").trim_end_matches('/').to_owned();
-        BackupError::Storage { action, path, reason }
+        let is_temporary = !self.is_folder()
+            && s3::is_temporary(&error.to_string(), self.has_answered.load(Ordering::Relaxed));
+        BackupError::Storage { action, path, reason, is_temporary }
     }
 }
 

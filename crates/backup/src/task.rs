@@ -83,6 +83,8 @@ pub(crate) struct TaskResult {
 pub(crate) enum TaskError {
     /// The store cannot use the location, or does not understand the task. The command may.
     Unfit(String),
+    /// S3 is down or throttles. Commands of 0.4 take this answer for `Unfit`.
+    Outage(String),
     Unavailable(String),
     Collected(u64),
     SnapshotLost(String),
@@ -95,6 +97,7 @@ pub(crate) type TaskOutcome = Result<TaskResult, TaskError>;
 impl From<BackupError> for TaskError {
     fn from(error: BackupError) -> Self {
         match error {
+            BackupError::Storage { is_temporary: true, .. } => Self::Outage(error.to_string()),
             BackupError::InvalidLocation(_)
             | BackupError::Storage { .. }
             | BackupError::Missing { .. }
@@ -112,6 +115,12 @@ impl From<TaskError> for BackupError {
     fn from(error: TaskError) -> Self {
         match error {
             TaskError::Unfit(cause) => Self::StoreUnfit(cause),
+            TaskError::Outage(reason) => Self::Storage {
+                action: "use",
+                path: "S3 from a store".into(),
+                reason,
+                is_temporary: true,
+            },
             TaskError::Unavailable(cause) => Self::Unavailable(cause),
             TaskError::Collected(ts) => Self::Collected(Timestamp(ts)),
             TaskError::SnapshotLost(cause) => Self::SnapshotLost(cause),

@@ -130,7 +130,7 @@ pub(super) const STEPS: &[CiStep] = &[
     full("killed", Background, 5, |ci| ci.compat("killed")),
     full("shipped", Background, 8, |ci| ci.compat("shipped")),
     full("grpc", Background, 3, |ci| ci.grpc()),
-    full("s3", Background, 3, |ci| ci.compat("s3")),
+    full("s3", Background, 9, |ci| ci.compat("s3")),
     full("browser", Background, 3, |ci| ci.compat("browser")),
     full("helm", Background, 15, |ci| ci.compat("helm")),
     full("release-packages", Foreground, 2, |ci| ci.check("packaging/check")),

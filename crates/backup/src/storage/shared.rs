@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use object_store::ObjectStoreExt;
 use reqwest::Url;
@@ -27,6 +28,9 @@ pub(crate) struct SharedLocation {
     place: SharedPlace,
     key: Option<String>,
     compression: BackupCompression,
+    /// True if it has answered this store before, so that silence is an outage.
+    #[serde(default)]
+    has_answered: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,6 +69,7 @@ impl SharedLocation {
         };
         let key = self.key.map(|key| EncryptionKey::parse(key.as_bytes()).ok_or(invalid("no key")));
         let key = key.transpose()?;
+        location.has_answered.fetch_or(self.has_answered, Ordering::Relaxed);
         let compression = self.compression;
         Ok(BackupLocation { key, compression, waits_for_outage: false, ..location })
     }
@@ -77,7 +82,7 @@ impl BackupLocation {
     }
 
     /// Returns the location for a store. A role becomes its current temporary keys.
-    pub(crate) async fn share(&self) -> Result<SharedLocation, BackupError> {
+    pub(crate) async fn share(&self, has_answered: bool) -> Result<SharedLocation, BackupError> {
         let place = match (&self.folder, &self.s3) {
             (Some(folder), _) => SharedPlace::Folder(folder.display().to_string()),
             (None, None) => SharedPlace::Memory,
@@ -98,7 +103,7 @@ impl BackupLocation {
             }
         };
         let key = self.key.as_ref().map(EncryptionKey::reveal);
-        Ok(SharedLocation { place, key, compression: self.compression })
+        Ok(SharedLocation { place, key, compression: self.compression, has_answered })
     }
 
     /// Writes the probe file of a backup in a folder, and returns its contents.
@@ -175,7 +180,12 @@ mod tests {
             let keys = ACCESS_KEY_VARIABLES.map(|name| (name.to_owned(), "k".to_owned()));
             let place =
                 SharedPlace::S3 { url: url.to_owned(), variables: keys.into(), ca_pem: None };
-            let shared = SharedLocation { place, key: None, compression: BackupCompression::Lz4 };
+            let shared = SharedLocation {
+                place,
+                key: None,
+                compression: BackupCompression::Lz4,
+                has_answered: false,
+            };
             shared.open(None, is_authenticated).err().map(|error| error.to_string())
         };
         assert_eq!(refusal("s3://bucket/path", true), None);
