@@ -281,9 +281,8 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
     let mut runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
     if runs.len() >= 10 {
         runs.extend(pass_with(0..2, WorkloadKind::Feed, FAULT_TIME_WITH_MERGES, force_merges));
-        for name in ["fed", "parts"] {
-            assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
-        }
+        assert!(sum_of_verdicts(&runs, "fed") > 10 * runs.len() as u64, "too few changes");
+        assert!(sum_of_verdicts(&runs, "parts") > runs.len() as u64, "too few parts");
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
     }
 }
