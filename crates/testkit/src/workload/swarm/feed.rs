@@ -25,8 +25,6 @@ struct FeedConsumer {
     /// Copy at the last resolved timestamp.
     saved: FeedCopy,
     has_barrier: bool,
-    /// False if the copy may be outdated until the next reset.
-    is_exact: bool,
     /// Timestamp at which it ends, once the faults have.
     end: Option<Timestamp>,
 }
@@ -34,10 +32,10 @@ struct FeedConsumer {
 impl SwarmClient {
     /// Follows the feed, and records the copy as a read once the faults have ended.
     pub(super) async fn follow_feed(&mut self) {
-        let is_exact = !self.shared.features.has_bulk_changes();
-        let empty = if is_exact { FeedCopy::with_old_values() } else { FeedCopy::default() };
+        let empty =
+            if self.is_copy_exact() { FeedCopy::with_old_values() } else { FeedCopy::default() };
         let has_barrier = self.client.rng.index(3) == 0;
-        let mut consumer = FeedConsumer { saved: empty.clone(), has_barrier, is_exact, end: None };
+        let mut consumer = FeedConsumer { saved: empty.clone(), has_barrier, end: None };
         while self.has(SwarmFeature::Feed) {
             let begin = self.shared.log.event();
             if self.shared.is_stopped() {
@@ -59,6 +57,11 @@ impl SwarmClient {
         }
     }
 
+    /// Returns false if the copy may be outdated until the next reset.
+    fn is_copy_exact(&self) -> bool {
+        !self.shared.features.has_bulk_changes()
+    }
+
     async fn start_feed(&mut self, consumer: &FeedConsumer) -> Result<Feed, FeedError> {
         let mut watch = self.cluster.watch(key_range(&(0..self.shared.features.keys)));
         watch = match consumer.end {
@@ -73,7 +76,7 @@ impl SwarmClient {
         if consumer.has_barrier {
             watch = watch.with_gc_barrier("feed", HOLD);
         }
-        if consumer.is_exact {
+        if self.is_copy_exact() {
             watch = watch.with_old_values();
         }
         watch.with_resets().start().await
@@ -110,7 +113,7 @@ impl SwarmClient {
                     let part = ObservedFeed { after, until, end, changes: take(&mut changes) };
                     self.shared.lock().observed.feeds.push(part);
                     let is_new = after == until || copy.pairs() != consumer.saved.pairs();
-                    if consumer.is_exact && is_new {
+                    if self.is_copy_exact() && is_new {
                         self.record_copy(&copy, until, 0);
                     }
                     consumer.saved.clone_from(&copy);

@@ -7,10 +7,10 @@ use kiva_base::{Key, Timestamp};
 use kiva_txn::{MutationOp, TxnDecision};
 
 use super::SwarmFeature::{Deletes, Inserts, Locks, Puts};
-use super::program::{self, Call};
+use super::program;
 use super::steps::Attempt;
 use super::{Shared, SwarmClient};
-use crate::check::log_replay::{Answer, ObservedTxn, Step, WriteOp};
+use crate::check::log_replay::{Answer, ObservedTxn};
 use crate::sim::Probability;
 use crate::workload::manual_large_txn::{LargeTxnError, LockCleanup, ManualLargeTxn};
 
@@ -95,17 +95,7 @@ impl SwarmClient {
     fn draw_part(&mut self, attempt: Attempt<'_>) -> Vec<(Key, MutationOp)> {
         let mut changes = BTreeMap::new();
         for call in self.draw_calls(&[Puts, Deletes, Inserts, Locks]) {
-            let (key, step, op) = match call {
-                Call::Write(key, WriteOp::Put(value)) => {
-                    (key, Step::Write(WriteOp::Put(value.clone())), MutationOp::Put(value))
-                }
-                Call::Write(key, delete) => (key, Step::Write(delete), MutationOp::Delete),
-                Call::Insert(key, value) => {
-                    (key, Step::Insert(value.clone()), MutationOp::Insert(value))
-                }
-                Call::Lock(key) => (key, Step::Lock, MutationOp::Lock),
-                call => unreachable!("{call:?} is no write"),
-            };
+            let (key, op, step) = call.into_mutation();
             changes.entry(key).or_insert_with_key(|key| {
                 attempt.add_step(key.clone(), step);
                 op

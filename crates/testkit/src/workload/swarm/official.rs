@@ -1,13 +1,13 @@
 //! Transactions of the [official clients](crate::workload::official), and the errors they may get.
 
-use kiva_api::store::{MutationOp, PessimisticLock};
+use kiva_api::store::PessimisticLock;
 use kiva_base::KeyError;
 
 use super::SwarmFeature::*;
 use super::program::Call;
 use super::steps::Attempt;
 use super::{Shared, SwarmClient};
-use crate::check::log_replay::{Answer, ObservedTxn, Step, WriteOp};
+use crate::check::log_replay::{Answer, ObservedTxn, Step};
 use crate::workload::official::{
     Dialect, OfficialClient, OfficialError, OfficialOutcome, OfficialTxn,
 };
@@ -81,15 +81,7 @@ impl SwarmClient {
                 self.client.clock.sleep(time).await;
                 return Ok(());
             }
-            Call::Write(key, WriteOp::Put(value)) => {
-                (key, MutationOp::Put(value.clone()), Step::Write(WriteOp::Put(value)))
-            }
-            Call::Write(key, op @ WriteOp::Delete) => (key, MutationOp::Delete, Step::Write(op)),
-            Call::Insert(key, value) => {
-                (key, MutationOp::Insert(value.clone()), Step::Insert(value))
-            }
-            Call::Lock(key) => (key, MutationOp::Lock, Step::Lock),
-            call => unreachable!("{call:?} is no call of an official client"),
+            call => call.into_mutation(),
         };
         if is_pessimistic {
             let value = txn.get_for_update(&key).await?;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use kiva_base::{Key, Order};
 use kiva_client::{LockWait, Transaction};
+use kiva_txn::MutationOp;
 
 use super::SwarmFeature::{self, *};
 use super::{Shared, SwarmClient, key};
 use crate::check::Value;
-use crate::check::log_replay::WriteOp;
+use crate::check::log_replay::{Step, WriteOp};
 use crate::sim::{Probability, SimRng};
 
 /// Features that a transaction without writes and locks can use.
@@ -60,6 +61,21 @@ pub(super) struct Span {
 }
 
 impl Call {
+    /// Returns a put, a delete, an insert or a lock as the protocol has it, and as a step.
+    pub(super) fn into_mutation(self) -> (Key, MutationOp, Step) {
+        match self {
+            Self::Write(key, WriteOp::Put(value)) => {
+                (key, MutationOp::Put(value.clone()), Step::Write(WriteOp::Put(value)))
+            }
+            Self::Write(key, op @ WriteOp::Delete) => (key, MutationOp::Delete, Step::Write(op)),
+            Self::Insert(key, value) => {
+                (key, MutationOp::Insert(value.clone()), Step::Insert(value))
+            }
+            Self::Lock(key) => (key, MutationOp::Lock, Step::Lock),
+            call => unreachable!("{call:?} is no mutation"),
+        }
+    }
+
     fn keys(&self) -> Vec<Key> {
         match self.clone() {
             Self::Get(keys) | Self::LockingGet(keys, _) => keys,
