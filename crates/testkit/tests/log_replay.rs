@@ -4,8 +4,8 @@ use kiva_base::{Key, Timestamp};
 use kiva_testkit::check::Value;
 use kiva_testkit::check::commit_log::{Change, CommitLog};
 use kiva_testkit::check::log_replay::{
-    Answer, Observations, ObservedBulkChange, ObservedFeed, ObservedFlashback, ObservedTxn, Step,
-    WriteOp, check,
+    Answer, FedChange, Observations, ObservedBulkChange, ObservedFeed, ObservedFlashback,
+    ObservedTxn, Step, WriteOp, check,
 };
 
 /// Run on the keys `a` and `b`, in which `a` has become 100 at timestamp 2.
@@ -221,18 +221,38 @@ fn a_successful_range_deletion_removes_the_history() {
 }
 
 #[test]
+fn an_insert_is_refused_only_over_a_value() {
+    let delete = Step::Write(WriteOp::Delete);
+    let cases = [
+        ("a", Step::Lock, true),
+        ("b", put("1"), true),
+        ("b", Step::Lock, false),
+        ("a", delete, false),
+    ];
+    for (key, before, exists) in cases {
+        let mut run = Run::new();
+        run.txn(10, &[(key, before), (key, Step::Insert("2".into()))]);
+        run.observed.txns[1].duplicate = Some((key.into(), run.log.event()));
+        if exists { run.assert_accepted() } else { run.assert_rejected("as a duplicate") }
+    }
+}
+
+#[test]
 fn a_feed_has_each_version_once() {
-    let change = (Key::from("a"), Timestamp(12), Some(Value::from("150")));
-    for count in [1, 0, 2] {
+    for (count, start_ts, is_right) in
+        [(1, 11, true), (0, 11, false), (2, 11, false), (1, 10, false)]
+    {
+        let [start_ts, commit_ts] = [start_ts, 12].map(Timestamp);
+        let change = FedChange { commit_ts, start_ts, key: "a".into(), value: Some("150".into()) };
         let mut run = Run::with_rival();
-        let changes = vec![change.clone(); count];
+        let changes = vec![change; count];
         run.observed.feeds.push(ObservedFeed {
             after: Timestamp(2),
             until: Timestamp(12),
             end: run.log.event(),
             changes,
         });
-        if count == 1 { run.assert_accepted() } else { run.assert_rejected("the feed from") }
+        if is_right { run.assert_accepted() } else { run.assert_rejected("the feed from") }
     }
 }
 

@@ -8,6 +8,7 @@
 //! | each answer to a commit or a settle agrees with the log | lost commits, wrong failures |
 //! | a version is the result of its operations on the value before it | wrong atomic operations |
 //! | a read equals the log at its timestamp | stale, revived and hidden values |
+//! | an insert is refused only over a value | false duplicates |
 //! | a protected read equals the log just before the commit | lost updates, write skew |
 //! | a feed delivers the versions of the log, each once | gaps, repetitions |
 //! | a flashback leaves the values of its version | missed and wrong keys |
@@ -76,8 +77,21 @@ pub struct ObservedFeed {
     pub until: Timestamp,
     /// Moment at which it was delivered.
     pub end: Event,
-    /// Key, commit timestamp and new value of each change, in the order of delivery.
-    pub changes: Vec<(Key, Timestamp, Option<Value>)>,
+    /// Changes in the order of delivery.
+    pub changes: Vec<FedChange>,
+}
+
+/// Change of one key in a feed.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct FedChange {
+    /// Commit timestamp.
+    pub commit_ts: Timestamp,
+    /// Start timestamp of its transaction.
+    pub start_ts: Timestamp,
+    /// Key.
+    pub key: Key,
+    /// New value; `None` for a delete.
+    pub value: Option<Value>,
 }
 
 /// Commit log, with what clients know of its imports and range deletions.
@@ -224,14 +238,15 @@ impl<'a> Replay<'a> {
     /// calculated the same timestamp.
     fn check_feed(&self, feed: &ObservedFeed) -> Result<(), Anomaly> {
         let ObservedFeed { after, until, end, changes } = feed;
-        if !changes.is_sorted_by_key(|(_, commit_ts, _)| *commit_ts) {
+        if !changes.is_sorted_by_key(|it| it.commit_ts) {
             return Err(Anomaly(format!("the feed after {after} is out of order: {changes:?}")));
         }
         for (key, log) in self.keys {
-            let delivered = changes.iter().filter(|(it, ..)| it == key);
-            let found = Vec::from_iter(delivered.map(|(_, ts, value)| (*ts, value.as_ref())));
-            let due = |it: &'a Version| {
-                let change = (it.commit_ts, it.value()?);
+            let found = Vec::from_iter(changes.iter().filter(|it| it.key == *key).cloned());
+            let due = |it: &Version| {
+                let Version { commit_ts, start_ts, .. } = *it;
+                let value = it.value()?.cloned();
+                let change = FedChange { commit_ts, start_ts, key: key.clone(), value };
                 let is_removed = log.deletions.iter().any(|at| (it.applied..*end).contains(at));
                 let replaces = |by: &ObservedFlashback| {
                     by.commit_ts == it.commit_ts && it.applied < by.prepared

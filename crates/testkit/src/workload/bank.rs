@@ -4,17 +4,22 @@
 //! them, with or without locks, in a random commit mode. Some disconnect during a commit and leave
 //! their locks. Others sum up all accounts, on any replica.
 //!
-//! Covers INV-bank: the total is constant at every timestamp. Contention is left to
-//! [`swarm`](super::swarm), which checks every single read.
+//! Covers INV-bank: the total is constant at every timestamp. Every single read and outcome is
+//! checked too, by [`log_replay`].
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kiva_base::{IgnorePoison, Key, KeyRange};
-use kiva_client::{Client, ReadFrom, Transaction};
+use kiva_client::{Client, KvPair, ReadFrom, Transaction};
 
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
+use crate::check::Value;
+use crate::check::commit_log::CommitLog;
+use crate::check::log_replay::{self, Answer, Observations, ObservedTxn, Step, WriteOp};
 use crate::sim::Probability;
 
 /// Number of accounts.
@@ -24,14 +29,18 @@ const PREFIX: &str = "bank-";
 const PAUSE_MAX: Duration = Duration::from_millis(60);
 
 /// Workload of money transfers. Clones share its state.
-#[derive(Clone, Default)]
-pub struct Bank(Arc<Mutex<State>>);
+#[derive(Clone)]
+pub struct Bank {
+    log: CommitLog,
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Default)]
 struct State {
     is_stopped: bool,
     commits: u64,
     audits: u64,
+    observed: Observations,
     failure: Option<String>,
 }
 
@@ -40,6 +49,8 @@ struct BankClient {
     client: WorkloadClient,
     cluster: Client,
     bank: Bank,
+    /// Its current transaction.
+    observed: ObservedTxn,
 }
 
 /// Returns the key of an account.
@@ -51,14 +62,20 @@ fn balance(value: &[u8]) -> u64 {
     String::from_utf8_lossy(value).parse().expect("only this workload writes these keys")
 }
 
+impl Default for Bank {
+    fn default() -> Self {
+        Self { log: CommitLog::new((0..ACCOUNTS).map(account)), state: Arc::default() }
+    }
+}
+
 impl Bank {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().ignore_poison()
+        self.state.lock().ignore_poison()
     }
 
     fn connect(&self, client: WorkloadClient) -> BankClient {
         let cluster = client.kv.txn_client().expect("the cluster supports transactions");
-        BankClient { client, cluster, bank: self.clone() }
+        BankClient { client, cluster, bank: self.clone(), observed: ObservedTxn::default() }
     }
 }
 
@@ -73,6 +90,10 @@ impl Workload for Bank {
 
     fn client(&self, client: WorkloadClient) -> ClientTask {
         Box::pin(self.connect(client).run())
+    }
+
+    fn commit_log(&self) -> Option<CommitLog> {
+        Some(self.log.clone())
     }
 
     fn stop(&self) {
@@ -93,11 +114,12 @@ impl Workload for Bank {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        let State { commits, audits, failure, .. } = &*self.lock();
-        match failure {
-            Some(failure) => Err(failure.clone().into()),
-            None => Ok(format!("balanced: {commits} committed, {audits} totals")),
+        let State { commits, audits, observed, failure, .. } = &*self.lock();
+        if let Some(failure) = failure {
+            return Err(failure.clone().into());
         }
+        log_replay::check(&self.log.keys(), observed)?;
+        Ok(format!("balanced: {commits} committed, {audits} totals"))
     }
 }
 
@@ -116,21 +138,38 @@ impl BankClient {
         let replicas = [ReadFrom::Leader, ReadFrom::AnyReplica, ReadFrom::StaleReplica];
         let read_from = replicas[self.client.rng.index(replicas.len())];
         let modes = self.client.random_commit_modes();
-        Ok(self.cluster.begin().await?.with_read_from(read_from).with_commit_modes(modes))
+        let begin = self.bank.log.event();
+        let txn = self.cluster.begin().await?;
+        self.observed = ObservedTxn { start_ts: txn.start_ts(), begin, ..Default::default() };
+        Ok(txn.with_read_from(read_from).with_commit_modes(modes))
+    }
+
+    fn add_step(&mut self, key: Key, step: Step) {
+        self.observed.steps.push((key, step, self.bank.log.event()));
+    }
+
+    fn add_reads(&mut self, keys: &[Key], pairs: &[KvPair], step: fn(Option<Value>) -> Step) {
+        let found = BTreeMap::from_iter(pairs.iter().map(|pair| (&pair.key, &pair.value)));
+        for key in keys {
+            self.add_step(key.clone(), step(found.get(key).copied().cloned()));
+        }
     }
 
     /// Checks the total of all accounts.
     async fn audit(&mut self) -> Result<(), Box<dyn Error>> {
         let must_exist = self.bank.lock().commits > 0;
         let txn = self.begin().await?;
+        let keys = Vec::from_iter((0..ACCOUNTS).map(account));
         let pairs = if self.client.rng.happens(Probability::percent(50)) {
             txn.scan(KeyRange::prefix(PREFIX), usize::MAX).await?
         } else {
-            txn.batch_get((0..ACCOUNTS).map(account).collect()).await?
+            txn.batch_get(keys.clone()).await?
         };
+        self.add_reads(&keys, &pairs, Step::Read);
         let total: u64 = pairs.iter().map(|pair| balance(&pair.value)).sum();
         let mut state = self.bank.lock();
         state.audits += 1;
+        state.observed.txns.push(take(&mut self.observed));
         if total != ACCOUNTS * INITIAL_BALANCE && (must_exist || !pairs.is_empty()) {
             let failure = format!("at {}, {} accounts have {total}", txn.start_ts(), pairs.len());
             state.failure.get_or_insert(failure);
@@ -145,21 +184,34 @@ impl BankClient {
         let first = rng.number(0..ACCOUNTS);
         let keys = vec![account(first), account((first + rng.number(1..ACCOUNTS)) % ACCOUNTS)];
         let mut pairs = txn.batch_get(keys.clone()).await?;
-        if !pairs.is_empty() && rng.happens(Probability::percent(40)) {
-            pairs = txn.batch_get_for_update(keys).await?;
+        self.add_reads(&keys, &pairs, Step::Read);
+        if !pairs.is_empty() && self.client.rng.happens(Probability::percent(40)) {
+            pairs = txn.batch_get_for_update(keys.clone()).await?;
+            self.add_reads(&keys, &pairs, Step::LockingRead);
         }
         if let [from, to] = &pairs[..] {
-            let amount = rng.number(1..12).min(balance(&from.value));
-            txn.put(from.key.clone(), (balance(&from.value) - amount).to_string());
-            txn.put(to.key.clone(), (balance(&to.value) + amount).to_string());
+            let amount = self.client.rng.number(1..12).min(balance(&from.value));
+            let balances = [balance(&from.value) - amount, balance(&to.value) + amount];
+            for (pair, balance) in pairs.into_iter().zip(balances) {
+                txn.put(pair.key.clone(), balance.to_string());
+                self.add_step(pair.key, Step::Write(WriteOp::Put(balance.to_string().into())));
+            }
         } else {
-            for number in 0..ACCOUNTS {
-                txn.insert(account(number), INITIAL_BALANCE.to_string())?;
+            for key in (0..ACCOUNTS).map(account) {
+                txn.insert(key.clone(), INITIAL_BALANCE.to_string())?;
+                self.add_step(key, Step::Insert(INITIAL_BALANCE.to_string().into()));
             }
         }
-        if let Some(Ok(_)) = self.client.commit(txn).await {
-            self.bank.lock().commits += 1;
+        match self.client.commit(txn).await {
+            Some(Ok(commit_ts)) => {
+                self.bank.lock().commits += 1;
+                self.observed.answers.push(Answer::Committed(commit_ts));
+                self.observed.acknowledged = Some(self.bank.log.event());
+            }
+            Some(Err(error)) if !error.is_unknown() => self.observed.answers.push(Answer::Failed),
+            _ => {}
         }
+        self.bank.lock().observed.txns.push(take(&mut self.observed));
         Ok(())
     }
 }

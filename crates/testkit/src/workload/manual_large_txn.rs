@@ -119,6 +119,8 @@ impl LargeTxnRequest {
 pub(super) enum LargeTxnError {
     /// Aborted by a conflict or because no store replies.
     Aborted(&'static str),
+    /// Aborted because this inserted key exists.
+    Duplicate(Key),
     /// Unknown outcome.
     Unknown,
     /// Reply that violates the protocol.
@@ -387,7 +389,7 @@ fn check_retryable(error: KeyError) -> Result<(), LargeTxnError> {
         KeyError::Locked(_) => Ok(()),
         KeyError::Conflict { .. } => Err(LargeTxnError::Aborted("write conflict")),
         KeyError::TooOld { .. } => Err(LargeTxnError::Aborted("the start timestamp is too old")),
-        KeyError::AlreadyExist { .. } => Err(LargeTxnError::Aborted("an inserted key exists")),
+        KeyError::AlreadyExist { key } => Err(LargeTxnError::Duplicate(key)),
         error => Err(violation("flush", &error)),
     }
 }

@@ -9,8 +9,8 @@
 //! |---|---|
 //! | 0 to 5 | transactions of random steps, and late settles; 1 and 2 may be official clients |
 //! | 6 | imports, range deletions and flashbacks |
-//! | 7 | a change feed |
-//! | 8, 9 | backups; restores |
+//! | 7, 8 | backups; restores |
+//! | from 9 | change feeds |
 
 mod backup;
 mod bulk;
@@ -127,7 +127,7 @@ impl Workload for Swarm {
     }
 
     fn clients(&self) -> u64 {
-        WRITERS + 4
+        WRITERS + 3 + self.shared.features.feeds
     }
 
     fn client(&self, client: WorkloadClient) -> ClientTask {
@@ -136,9 +136,9 @@ impl Workload for Swarm {
             match client.client.number.checked_sub(WRITERS) {
                 None => client.run_txns().await,
                 Some(0) => client.change_ranges().await,
-                Some(1) => client.follow_feed().await,
-                Some(2) => client.run_backups().await,
-                Some(_) => client.run_restores().await,
+                Some(1) => client.run_backups().await,
+                Some(2) => client.run_restores().await,
+                Some(_) => client.follow_feed().await,
             }
         })
     }

@@ -222,7 +222,7 @@ fn lists_that_exceed_a_response_stay_complete() {
 
 #[test]
 fn every_way_to_commit_is_atomic_and_isolated() {
-    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Commits);
+    let runs = pass(0..seeds(), WorkloadKind::Commits);
     // Without commits nothing can be lost, and few seeds prove little either way.
     if runs.len() >= 50 {
         let committed = sum_of_verdicts(&runs, "committed");
@@ -281,8 +281,9 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
     let mut runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
     if runs.len() >= 10 {
         runs.extend(pass_with(0..2, WorkloadKind::Feed, FAULT_TIME_WITH_MERGES, force_merges));
-        assert!(sum_of_verdicts(&runs, "fed") > 10 * runs.len() as u64, "too few changes");
-        assert!(sum_of_verdicts(&runs, "parts") > runs.len() as u64, "too few parts");
+        for name in ["fed", "parts"] {
+            assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
+        }
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
     }
 }

@@ -25,6 +25,8 @@ pub struct ObservedTxn {
     pub reads_from_leader: bool,
     /// Steps, each with its key and the moment of its end.
     pub steps: Vec<(Key, Step, Event)>,
+    /// Key whose insert was refused because it exists, and the moment after that answer.
+    pub duplicate: Option<(Key, Event)>,
     /// Answers to its commit, and to each settle.
     pub answers: Vec<Answer>,
     /// Moment after the first answer that it is committed.
@@ -186,6 +188,7 @@ impl Replay<'_> {
         let is_whole = self.check_atomicity(txn).and(self.check_answers(txn));
         let commit_ts = self.commit_ts(txn).filter(|_| !is_disturbed && is_whole.is_ok());
         self.check_reads(txn, !txn.is_large || commit_ts.is_some())?;
+        self.check_duplicate(txn)?;
         if !self.may_be_torn(txn) {
             is_whole?;
         }
@@ -231,6 +234,25 @@ impl Replay<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a refused insert has met a value: its own, that of its snapshot, or a later one.
+    fn check_duplicate(&self, txn: &ObservedTxn) -> Result<(), String> {
+        let Some((key, end)) = &txn.duplicate else { return Ok(()) };
+        let is_later = |it: &&Version| it.commit_ts > txn.start_ts && it.applied < *end;
+        let mut stored = self.values_at(key, txn.start_ts, txn.begin..*end);
+        stored.extend(self.keys[key].versions.iter().filter(is_later).filter_map(Version::value));
+        let is_stored = stored.iter().any(Option::is_some);
+        let mut exists = is_stored;
+        for (_, step, _) in txn.steps.iter().filter(|(it, ..)| it == key) {
+            match step {
+                Step::Insert(_) if exists => return Ok(()),
+                Step::Write(WriteOp::Delete) => exists = is_stored && self.may_be_torn(txn),
+                Step::Insert(_) | Step::Write(_) => exists = true,
+                _ => {}
+            }
+        }
+        Err(format!("{} is refused as a duplicate, but no insert meets a value", key.escaped()))
     }
 
     pub(super) fn check_atomicity(&self, txn: &ObservedTxn) -> Result<(), String> {

@@ -123,6 +123,8 @@ pub struct SwarmFeatures {
     pub frequent: BTreeSet<SwarmFeature>,
     /// Number of keys.
     pub keys: usize,
+    /// Number of consumers of the feed, if it is on.
+    pub feeds: u64,
     /// Longest pause of a client between two transactions, in milliseconds.
     pub pause_ms_max: u64,
     /// Share of the transactions that only read. Each write hides what was before.
@@ -158,6 +160,7 @@ impl SwarmFeatures {
         Self {
             enabled: SwarmFeature::value_variants().iter().copied().filter(is_on).collect(),
             keys: [2, 4, 8, 24][sizes.index(4)],
+            feeds: 1,
             pause_ms_max: [20, 100, 400][sizes.index(3)],
             reads: Probability::percent([25, 25, 85][sizes.index(3)]),
             frequent: SwarmFeature::value_variants()
@@ -192,9 +195,9 @@ impl SwarmFeatures {
         Self { keys: 8, pause_ms_max: 60, reads: Probability::percent(25), ..features }
     }
 
-    /// Returns the preset `feed`: the same with a feed, and with merges.
+    /// Returns the preset `feed`: the same with several feeds, and with merges.
     pub fn feed(seed: u64) -> Self {
-        Self::commits(seed).with(&[SwarmFeature::Feed, SwarmFeature::Merges])
+        Self { feeds: 4, ..Self::commits(seed) }.with(&[SwarmFeature::Feed, SwarmFeature::Merges])
     }
 
     /// Returns the preset `atomics`: operations that meet on two keys, with settled outcomes.

@@ -8,13 +8,13 @@ use std::mem::take;
 
 use kiva_base::Timestamp;
 use kiva_base::clock::with_timeout;
-use kiva_client::{Feed, FeedError, FeedEvent};
+use kiva_client::{Feed, FeedError, FeedEvent, KeyChange};
 
 use super::steps::Attempt;
 use super::{HOLD, SwarmClient, SwarmFeature, key_range};
 use crate::check::commit_log::Event;
 use crate::check::feed::FeedCopy;
-use crate::check::log_replay::{ObservedFeed, ObservedTxn};
+use crate::check::log_replay::{FedChange, ObservedFeed, ObservedTxn};
 use crate::sim::Probability;
 
 /// Buffer sizes in bytes: below one change, some transactions, and ample.
@@ -74,7 +74,7 @@ impl SwarmClient {
             None => watch.with_snapshot(),
         };
         if consumer.has_barrier {
-            watch = watch.with_gc_barrier("feed", HOLD);
+            watch = watch.with_gc_barrier(format!("feed {}", self.client.number), HOLD);
         }
         if self.is_copy_exact() {
             watch = watch.with_old_values();
@@ -103,7 +103,13 @@ impl SwarmClient {
                     self.shared.lock().parts += u64::from(!txn.is_complete);
                     for change in txn.changes {
                         self.shared.note([SwarmFeature::Feed], [&change.key]);
-                        changes.push((change.key, txn.commit_ts, change.value));
+                        let KeyChange { key, value, .. } = change;
+                        changes.push(FedChange {
+                            commit_ts: txn.commit_ts,
+                            start_ts: txn.start_ts,
+                            key,
+                            value,
+                        });
                     }
                 }
                 FeedEvent::Reset(_) => self.shared.lock().resets += 1,

@@ -52,6 +52,10 @@ impl SwarmClient {
         let (answer, decision) = match self.flush_and_commit(attempt, &mut txn).await {
             Ok(ts) => (Answer::Committed(Some(ts)), TxnDecision::Committed(ts)),
             Err(LargeTxnError::Aborted(_)) => (Answer::Failed, TxnDecision::RolledBack),
+            Err(LargeTxnError::Duplicate(key)) => {
+                attempt.add_duplicate(&key);
+                (Answer::Failed, TxnDecision::RolledBack)
+            }
             Err(LargeTxnError::Unknown) => return self.finish(attempt, None).await,
             Err(LargeTxnError::Violation(violation)) => return attempt.fail(&violation),
         };

@@ -105,7 +105,7 @@ impl Attempt<'_> {
                 | KeyError::Deadlock(_)
                 | KeyError::TxnLockNotFound { .. }
                 | KeyError::PessimisticLockLost { .. } => true,
-                KeyError::AlreadyExist { .. } => has(Inserts),
+                KeyError::AlreadyExist { key } => return self.add_duplicate(key),
                 KeyError::TooOld { .. } => has(Gc),
                 KeyError::Abort(reason) => reason.ends_with(PessimisticLock::TXN_ENDED),
                 _ => false,

@@ -173,6 +173,10 @@ impl<'a> ServiceTxn<'a> {
 fn check_error(attempt: Attempt<'_>, error: &TxnError) {
     let is_allowed = match error {
         TxnError::Unavailable(_) => true,
+        // Atomic operations may be rolled back, which has the same name, but meet no other write.
+        TxnError::Conflict { reason, .. } if attempt.is_only_atomic() => {
+            ["rolled back", "deadlock"].iter().any(|cause| reason.starts_with(cause))
+        }
         TxnError::Conflict { .. } | TxnError::Unknown(_) => !attempt.with(|txn| txn.is_read_only()),
         TxnError::TooOld(_) => attempt.shared.features.has(Gc),
         TxnError::Invalid(_) => attempt.accept_refusal(),

@@ -51,6 +51,15 @@ impl<'a> Attempt<'a> {
         });
     }
 
+    /// Records that an insert was refused because its key exists.
+    pub(super) fn add_duplicate(self, key: &Key) {
+        let event = self.shared.log.event();
+        // The models of clients leave the prefix of the keyspace on the keys of errors.
+        let is_meant = |it: &Key| key.as_bytes().ends_with(it.as_bytes());
+        let key = self.shared.keys().into_iter().find(is_meant).expect("no other key is written");
+        self.with(|txn| txn.duplicate = Some((key, event)));
+    }
+
     /// Executes a call.
     pub(super) async fn call(
         self,
@@ -225,9 +234,7 @@ impl<'a> Attempt<'a> {
             | CommitError::RolledBack(_)
             | CommitError::Deadlock(_) => true,
             CommitError::Conflict(_) => !self.is_only_atomic(),
-            CommitError::AlreadyExists(key) => {
-                self.has_step(|it, step| it == key && matches!(step, Step::Insert(_)))
-            }
+            CommitError::AlreadyExists(key) => return self.add_duplicate(key),
             CommitError::Refused(KeyError::TooOld { .. }) => {
                 self.shared.features.has(SwarmFeature::Gc)
             }
@@ -254,7 +261,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns true if it has only atomic operations so far, which conflict with nothing.
-    fn is_only_atomic(self) -> bool {
+    pub(super) fn is_only_atomic(self) -> bool {
         let is_atomic = |step: &Step| match step {
             Step::Write(op) => !matches!(op, WriteOp::Put(_) | WriteOp::Delete),
             _ => false,
