@@ -2,6 +2,9 @@
 //!
 //! The request addresses no region and leaves no log entry. It is meant for ranges that are no
 //! longer read or written, such as a dropped table.
+//!
+//! Backups and feeds still pass over such a range, and fail on a record without its value. So
+//! records go first, and only after the replicas have applied their last commits.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Key, KeyRange, Timestamp};
@@ -25,7 +28,8 @@ impl Executor {
             ApiVersion::V1 | ApiVersion::V2 => KeyMode::Txn,
             ApiVersion::V1Ttl => KeyMode::Raw,
         };
-        let Some(range) = self.api().stored_range(mode, start, end) else {
+        let Some(range) = self.api().stored_range(mode, start, end).filter(|it| !it.is_empty())
+        else {
             return Ok(());
         };
         let keys = KeyRange::new(start.0.clone(), end.0.clone()).filter(|_| mode == KeyMode::Txn);
@@ -33,8 +37,12 @@ impl Executor {
     }
 
     async fn destroy_stored(&self, range: KeyRange) -> Result<(), Error> {
-        for cf in client_families(self.api()) {
-            self.destroy_in_family(*cf, range.clone()).await?;
+        self.catch_up_range(&range).await?;
+        self.router().suspend_consistency_checks(range.clone());
+        let mut families = client_families(self.api()).to_vec();
+        families.sort_by_key(|cf| !matches!(cf, Cf::Lock | Cf::Write));
+        for cf in families {
+            self.destroy_in_family(cf, range.clone()).await?;
         }
         for (_, region) in self.router().ranges().iter().filter(|(it, _)| it.overlaps(&range)) {
             self.concurrency_manager().forget_locks(*region, &range);

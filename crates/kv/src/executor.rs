@@ -10,6 +10,7 @@
 mod access;
 mod admission;
 mod atomic;
+mod catch_up;
 mod commit_wait;
 mod delete_range;
 mod flow_control;

@@ -8,6 +8,8 @@
 //! 2. The store persists its [`GcWatermark`] before it removes any version.
 //! 3. Reads below the watermark fail, because versions may be missing, and so do writes, because
 //!    conflicting versions may be missing. Commits succeed, because their locks exist.
+//! 4. A replica removes delete records only after it has caught up with its group. One that lags may
+//!    still have to apply an import below such a record.
 //!
 //! Garbage never becomes visible again ([`kiva_txn::gc::gc_range`]), so the worker needs no
 //! latches, and leader changes and splits do not matter. It pauses while a snapshot is installed.
@@ -20,6 +22,7 @@ use kiva_base::api_version::ApiVersion;
 use kiva_base::{RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raftstore::meta;
+use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_txn::gc::{GcBatch, GcCursor, gc_range};
 
 use crate::error::Error;
@@ -62,36 +65,56 @@ impl GcWorker {
             if applied.is_some() && self.clean_regions.get(&region.id) == applied.as_ref() {
                 continue;
             }
-            let mut remaining = Some(GcCursor::from(region.range.clone()));
-            let mut has_future_garbage = false;
-            while let Some(cursor) = remaining.clone() {
-                let router = router.clone();
-                let step = move || {
-                    let step = || gc_step(&**router.engine(), &cursor, safe_point);
-                    router.gc_watermark().unless_installing(step).transpose()
-                };
-                match executor.run_blocking(step).await? {
-                    Ok(Some(garbage)) => {
-                        removed += garbage.records;
-                        has_future_garbage |= garbage.has_future_garbage;
-                        remaining = garbage.remaining;
-                    }
-                    Ok(None) => {}
-                    // The other regions must not wait for its repair.
-                    Err(error) if error.is_unreadable() => {
-                        (remaining, has_future_garbage) = (None, true)
-                    }
-                    Err(error) => return Err(error),
-                }
-                executor.clock().sleep(GC_PAUSE).await;
-            }
-            match applied.filter(|_| !has_future_garbage) {
+            let is_clean = collect_region(executor, status, safe_point, &mut removed).await?;
+            match applied.filter(|_| is_clean) {
                 Some(applied) => self.clean_regions.insert(region.id, applied),
                 None => self.clean_regions.remove(&region.id),
             };
         }
         Ok(removed)
     }
+}
+
+/// Removes the garbage of one region, and counts its records. Returns true if only a write can
+/// leave more.
+async fn collect_region(
+    executor: &Executor,
+    peer: &PeerInfo,
+    safe_point: Timestamp,
+    removed: &mut usize,
+) -> Result<bool, Error> {
+    let mut first = GcCursor::from(peer.region.range.clone());
+    first.keeps_deletes = true;
+    let mut remaining = Some(first);
+    let mut is_clean = true;
+    let mut is_lagging = false;
+    while let Some(cursor) = &mut remaining {
+        let router = executor.router().clone();
+        let start = cursor.clone();
+        let step = move || {
+            let step = || gc_step(&**router.engine(), &start, safe_point);
+            router.gc_watermark().unless_installing(step).transpose()
+        };
+        match executor.run_blocking(step).await? {
+            Ok(Some(garbage)) => {
+                *removed += garbage.records;
+                is_clean &= !garbage.has_future_garbage;
+                // Asked only now, because that wakes a hibernating region.
+                if garbage.has_kept_deletes && !is_lagging && executor.catch_up(peer).await {
+                    cursor.keeps_deletes = false;
+                } else {
+                    is_lagging |= garbage.has_kept_deletes;
+                    remaining = garbage.remaining;
+                }
+            }
+            Ok(None) => {}
+            // The other regions must not wait for its repair.
+            Err(error) if error.is_unreadable() => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        executor.clock().sleep(GC_PAUSE).await;
+    }
+    Ok(is_clean && !is_lagging)
 }
 
 /// Finds and removes one batch of garbage.

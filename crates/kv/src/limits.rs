@@ -135,6 +135,19 @@ pub(crate) const SLOW_QUERY_LINES_MAX: u64 = 20;
 /// load.
 pub const GC_PAUSE: Duration = Duration::from_millis(10);
 
+/// Time in which a replica has to learn its leader's commit index and apply it, before a local
+/// deletion. It covers two round trips between continents.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause before the replicas that have failed to do so are asked again.
+pub const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time without any success after which a range is not destroyed. It covers several elections.
+pub const CATCH_UP_SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// Replicas that are asked together, and may have to wake up.
+pub const CATCH_UPS_AT_ONCE: usize = 64;
+
 /// Oldest locks tracked per led region. Active transactions have some, and 10,000 regions with ten
 /// locks each take a few megabytes.
 pub(crate) const OLDEST_LOCKS_MAX: usize = 1_000;

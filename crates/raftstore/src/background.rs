@@ -47,7 +47,8 @@ impl BackgroundTask {
                     Ok(Some(found)) => {
                         let sum = found.sum();
                         let size = found.size();
-                        ApplyResult::DigestComputed { region, index, sum, size }
+                        let range = found.record.region.range;
+                        ApplyResult::DigestComputed { region, index, range, sum, size }
                     }
                     // The region is gone, or the store is shutting down.
                     Ok(None) => ApplyResult::NoResult,

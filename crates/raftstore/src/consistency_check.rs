@@ -27,11 +27,14 @@
 //! time one hour after its proposal, and all data that may have expired by then is ignored. Digests
 //! that arrive after more than some minutes are discarded, so no store has deleted any other data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kiva_base::PeerId;
+use kiva_base::{IgnorePoison, KeyRange, Moment, PeerId};
 use kiva_raft::Index;
+
+use crate::limits::{DESTROYED_RANGES_MAX, DESTRUCTION_TIME_MAX};
 
 /// Messages of the consistency check.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,6 +76,25 @@ pub fn evaluate(found: &BTreeMap<PeerId, u64>) -> ConsistencyResult {
             ConsistencyResult::Divergent(divergent.map(|(peer, _)| *peer).collect())
         }
         None => ConsistencyResult::NoMajority,
+    }
+}
+
+/// Ranges that this store has recently deleted without a log entry. Other stores may still have
+/// them, so it gives no digest of their regions, and their checks end without a result.
+#[derive(Default)]
+pub(crate) struct DestroyedRanges(Mutex<VecDeque<(KeyRange, Moment)>>);
+
+impl DestroyedRanges {
+    pub(crate) fn add(&self, range: KeyRange, now: Moment) {
+        let mut ranges = self.0.lock().ignore_poison();
+        ranges.push_front((range, now));
+        ranges.truncate(DESTROYED_RANGES_MAX);
+    }
+
+    pub(crate) fn overlaps(&self, range: &KeyRange, now: Moment) -> bool {
+        let mut ranges = self.0.lock().ignore_poison();
+        ranges.retain(|(_, since)| now.since(*since) < DESTRUCTION_TIME_MAX);
+        ranges.iter().any(|(destroyed, _)| destroyed.overlaps(range))
     }
 }
 

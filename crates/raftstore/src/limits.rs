@@ -159,6 +159,13 @@ pub const OUTLIER_SCORE: u32 = 80;
 /// much.
 pub const EXPIRY_MARGIN_MS: u64 = 3_600_000;
 
+/// Time in which all stores should have destroyed a range that one has. TiDB repeats the request
+/// every ten minutes until they have.
+pub const DESTRUCTION_TIME_MAX: Duration = Duration::from_secs(3_600);
+
+/// Such ranges that a store remembers: the partitions of TiDB's largest table.
+pub const DESTROYED_RANGES_MAX: usize = 8_192;
+
 /// Read rate of a consistency check in bytes per second. A quarter of a disk's bandwidth, so that
 /// clients are not affected. Not less, because obsolete tables are kept during the check.
 pub const DIGEST_BYTES_PER_SECOND: u64 = 128 << 20;

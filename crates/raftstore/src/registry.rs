@@ -8,7 +8,7 @@ use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raftlog::slow_store::SlowStoreDetector;
 
-use crate::consistency_check::ConsistencyStats;
+use crate::consistency_check::{ConsistencyStats, DestroyedRanges};
 use crate::gc_watermark::GcWatermark;
 use crate::handover::HandoverOffers;
 use crate::limits::REGION_HINTS_MAX;
@@ -27,6 +27,8 @@ pub struct RegionRegistry {
     pub(crate) ranges: RegionRanges,
     /// Results of the consistency checks.
     pub(crate) tally: Arc<ConsistencyStats>,
+    /// Ranges that these leave out.
+    pub(crate) destroyed: Arc<DestroyedRanges>,
     /// GC watermark of the store.
     pub(crate) gc_watermark: Arc<GcWatermark>,
     /// Delay of committed entries that wait for the engine.

@@ -127,6 +127,12 @@ impl Router {
         &self.shared.regions.tally
     }
 
+    /// Keeps the regions of a range out of consistency checks for a while, because each store is
+    /// about to delete it by itself.
+    pub fn suspend_consistency_checks(&self, range: KeyRange) {
+        self.shared.regions.destroyed.add(range, self.shared.clock.now());
+    }
+
     /// Returns the GC watermark of this store.
     pub fn gc_watermark(&self) -> &Arc<GcWatermark> {
         &self.shared.regions.gc_watermark
@@ -237,6 +243,19 @@ impl Router {
         let shared = shared.clone();
         let replica_read = header.replica_read;
         Ok(Replica { shared, delegate, info, replica_read })
+    }
+
+    /// Waits until a local replica has applied all that its group has acknowledged so far.
+    pub async fn catch_up(&self, info: &PeerInfo) -> Result<(), RegionError> {
+        let context = RequestContext {
+            store: self.store().get(),
+            region: info.region.id.get(),
+            peer: info.peer.id.get(),
+            term: 0,
+            epoch: Some(info.region.epoch),
+            replica_read: true,
+        };
+        self.replica(&context)?.read_view().await.map(drop)
     }
 
     /// Changes a group led by this store.

@@ -739,7 +739,8 @@ impl StoreLoop {
         }
         let Some(peer) = self.peers.get_mut(&region) else { return };
         match applied {
-            ApplyResult::DigestComputed { index, sum, size, .. } => {
+            ApplyResult::DigestComputed { index, range, sum, size, .. } => {
+                let sum = (!self.regions.destroyed.overlaps(&range, self.next_tick)).then_some(sum);
                 peer.on_digest(index, sum, size, &self.regions.tally, &mut self.out);
                 peer.mark_dirty(&mut self.dirty);
             }

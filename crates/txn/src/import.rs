@@ -75,8 +75,8 @@ fn has_records(view: &dyn EngineSnapshot, request: &WriteVersions) -> Result<boo
 }
 
 /// Corrects the newer lock-only commits of a key that would let reads skip a version, and repeats
-/// the first delete above it. A replica that lags may have collected that one, and would show the
-/// version for ever.
+/// the first delete above it. If the import holds no GC barrier, another replica may have collected
+/// that one, and would show the version for ever.
 fn rewrite_newer_records(
     reader: &MvccReader<'_>,
     writer: &mut MvccWriter,

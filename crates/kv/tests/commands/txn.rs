@@ -415,6 +415,7 @@ fn gc_waits_for_the_installation_of_a_snapshot() {
         let view = store.engine.snapshot();
         view.iter(Cf::Write, &KeyRange::ALL, Order::Forward).next().expect("memory").is_some()
     };
+    store.wait_for_lease();
     let mut worker = GcWorker::default();
     let mut pass = pin!(worker.run(&store.executor, Timestamp(30)));
     let mut step = || {

@@ -26,25 +26,9 @@ pub(crate) fn stalled_store() -> (Store, TestEngine) {
     drop(threads);
     let stallable = TestEngine::new(engine);
     let store = Store::reopen(stallable.clone(), disk, ApiVersion::V1);
-    wait_for_lease(&store);
+    store.wait_for_lease();
     stallable.set_stalled(true);
     (store, stallable)
-}
-
-/// The clock has jumped during the restart, so the lease may have expired, or the leader hibernate.
-/// Then the first poll of a write would propose nothing, and a read would wait for the stall.
-fn wait_for_lease(store: &Store) {
-    let inspect = || block_on(store.router.inspect(RegionId::new(2).expect("not zero")));
-    loop {
-        inspect();
-        assert_eq!(store.get("k").as_deref(), Some("old"));
-        // The iteration with the last tick has ended by this second answer.
-        inspect();
-        if !store.router.leased_regions().is_empty() {
-            return;
-        }
-        store.clock.advance(Duration::from_millis(100));
-    }
 }
 
 fn put(value: &str) -> RawBatchPut {

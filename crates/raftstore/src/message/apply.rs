@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kiva_base::{RegionId, Timestamp};
+use kiva_base::{KeyRange, RegionId, Timestamp};
 use kiva_engine::{EngineSnapshot, Size};
 use kiva_raft::{Entries, Index};
 use smallvec::SmallVec;
@@ -89,6 +89,8 @@ pub enum ApplyResult {
         region: RegionId,
         /// The entry.
         index: Index,
+        /// Range of the region at that entry.
+        range: KeyRange,
         /// Checksum, equal for equal data.
         sum: u64,
         /// Size of the data.

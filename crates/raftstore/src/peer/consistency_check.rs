@@ -108,16 +108,17 @@ impl PeerFsm {
         out.tasks.push(BackgroundTask::ComputeDigest { region, entry_view, expiry_filter });
     }
 
-    /// Handles the digest of this store.
+    /// Handles the digest of this store; `None` if it cannot be compared.
     pub(crate) fn on_digest(
         &mut self,
         index: Index,
-        sum: u64,
+        sum: Option<u64>,
         size: Size,
         tally: &ConsistencyStats,
         out: &mut Outbox,
     ) {
         self.split.size.on_scan_end(size);
+        let Some(sum) = sum else { return };
         if self.node.is_leader() {
             self.add_digest(self.peer.id, index, sum, tally)
         } else {

@@ -194,6 +194,22 @@ impl ThreadedStore {
         Arc::new(ManualClock::new(Moment::default(), WALL_START_MS))
     }
 
+    /// Waits until reads need no other thread, for a test that polls a command a few times only.
+    pub fn wait_for_lease(&self) {
+        let peer = &self.router.regions()[0];
+        let inspect = || block_on(self.router.inspect(peer.region.id));
+        loop {
+            inspect();
+            block_on(self.router.catch_up(peer)).expect("the replica leads");
+            // The iteration with the last tick has ended by this second answer.
+            inspect();
+            if self.router.holds_lease(peer.region.id) {
+                return;
+            }
+            self.clock.advance(Duration::from_millis(100));
+        }
+    }
+
     /// Runs a read command to its end.
     pub fn read<C: ReadCommand>(&self, command: C) -> Result<C::Reply, Error> {
         block_on(self.executor.read(&self.ctx, command))

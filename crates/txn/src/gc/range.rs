@@ -20,11 +20,13 @@ pub struct GcCursor {
     /// Key that the range begins within. Its older records alone do not show that all of them are
     /// garbage, so the few that stay are searched again, from its newest one.
     unfinished: Option<EncodedKey>,
+    /// True if the newest delete at or below the safe point stays.
+    pub keeps_deletes: bool,
 }
 
 impl From<KeyRange> for GcCursor {
     fn from(range: KeyRange) -> Self {
-        Self { range, unfinished: None }
+        Self { range, unfinished: None, keeps_deletes: false }
     }
 }
 
@@ -41,6 +43,8 @@ pub struct GcBatch {
     /// Set if records remain that become garbage at a later safe point, even without further
     /// writes.
     pub has_future_garbage: bool,
+    /// Set if a record stays only because of [`GcCursor::keeps_deletes`].
+    pub has_kept_deletes: bool,
 }
 
 /// Searches the first records of an encoded range for garbage below `safe_point`. Records that
@@ -50,14 +54,22 @@ pub fn gc_range(
     cursor: &GcCursor,
     safe_point: Timestamp,
 ) -> Result<GcBatch, TxnError> {
-    let GcCursor { range, unfinished } = cursor;
+    let GcCursor { ref range, ref unfinished, keeps_deletes } = *cursor;
     let from = |start: Bytes| KeyRange::new(start, range.end().clone()).unwrap_or(KeyRange::EMPTY);
-    let mut gc =
-        RangeGc { safe_point, writer: MvccWriter::new(), records: 0, has_future_garbage: false };
+    let continue_at =
+        |start, unfinished| GcCursor { range: from(start), unfinished, keeps_deletes };
+    let mut gc = RangeGc {
+        safe_point,
+        writer: MvccWriter::new(),
+        records: 0,
+        has_future_garbage: false,
+        keeps_deletes,
+        has_kept_deletes: false,
+    };
     let first = unfinished.clone().unwrap_or_default();
     let mut key = KeyGcState::new(first, safe_point);
     let mut scanned_bytes = 0;
-    let mut remaining = unfinished.as_ref().map(|key| GcCursor::from(from(key.0.clone())));
+    let mut remaining = unfinished.as_ref().map(|key| continue_at(key.0.clone(), None));
     let mut iter = view.iter_uncached(Cf::Write, range);
     let is_key_complete = loop {
         let Some((stored, record)) = iter.next()? else { break true };
@@ -73,13 +85,12 @@ pub fn gc_range(
             }
             let next = EncodedKey(stored.slice(..encoded_key.len()));
             if gc.records >= GC_RECORDS_MAX || scanned_bytes > GC_BYTES_MAX {
-                remaining = Some(from(next.0).into());
+                remaining = Some(continue_at(next.0, None));
                 break true;
             }
             gc.finish(mem::replace(&mut key, KeyGcState::new(next, safe_point)));
         } else if gc.records >= GC_RECORDS_MAX {
-            let unfinished = Some(key.encoded_key.clone());
-            remaining = Some(GcCursor { range: from(stored), unfinished });
+            remaining = Some(continue_at(stored, Some(key.encoded_key.clone())));
             break false;
         }
         gc.decide(&mut key, commit_ts, &write);
@@ -92,8 +103,14 @@ pub fn gc_range(
     if is_key_complete {
         gc.finish(key);
     }
-    let RangeGc { writer, records, has_future_garbage, .. } = gc;
-    Ok(GcBatch { batch: writer.into_batch(), records, remaining, has_future_garbage })
+    let RangeGc { writer, records, has_future_garbage, has_kept_deletes, .. } = gc;
+    Ok(GcBatch {
+        batch: writer.into_batch(),
+        records,
+        remaining,
+        has_future_garbage,
+        has_kept_deletes,
+    })
 }
 
 struct RangeGc {
@@ -101,6 +118,8 @@ struct RangeGc {
     writer: MvccWriter,
     records: usize,
     has_future_garbage: bool,
+    keeps_deletes: bool,
+    has_kept_deletes: bool,
 }
 
 /// State of garbage collection within one key, from its newest record to its oldest.
@@ -143,8 +162,10 @@ impl RangeGc {
 
     /// Removes the pending delete, once all records of the key were checked.
     fn finish(&mut self, key: KeyGcState) {
-        if let Some(commit_ts) = key.covering_delete {
-            self.remove(&key.encoded_key, commit_ts);
+        match key.covering_delete {
+            Some(_) if self.keeps_deletes => self.has_kept_deletes = true,
+            Some(commit_ts) => self.remove(&key.encoded_key, commit_ts),
+            None => {}
         }
     }
 
