@@ -32,6 +32,8 @@ pub struct KeyLog {
     pub versions: Vec<Version>,
     /// Range deletions, each of which has removed the earlier versions.
     pub deletions: Vec<Event>,
+    /// True if one of them has bypassed Raft, so that replicas may differ.
+    pub is_destroyed: bool,
 }
 
 /// Commit record of a key.
@@ -94,6 +96,18 @@ impl CommitLog {
     /// Adds a range deletion that covers the key.
     pub fn add_deletion(&self, key: &Key) {
         self.update(key, |log, applied| log.deletions.push(applied));
+    }
+
+    /// Adds a range deletion that each store is about to execute by itself.
+    pub fn add_destruction(&self, key: &Key) {
+        self.add_deletion(key);
+        self.update(key, |log, _| log.is_destroyed = true);
+    }
+
+    /// Returns the keys that have had such a deletion.
+    pub fn destroyed_keys(&self) -> Vec<Key> {
+        let state = self.lock();
+        state.keys.iter().filter(|(_, log)| log.is_destroyed).map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns true if the transaction or import of this start timestamp has a version.

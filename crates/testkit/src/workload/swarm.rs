@@ -8,12 +8,13 @@
 //! | client | work |
 //! |---|---|
 //! | 0 to 5 | transactions of random steps, and late settles; 1 and 2 may be official clients |
-//! | 6 | imports, range deletions and flashbacks |
+//! | 6 | imports, range deletions, destroyed ranges and flashbacks |
 //! | 7, 8 | backups; restores |
 //! | from 9 | change feeds |
 
 mod backup;
 mod bulk;
+mod destroy;
 mod features;
 mod feed;
 mod large_txn;
@@ -66,6 +67,12 @@ struct Shared {
 #[derive(Default)]
 struct State {
     is_stopped: bool,
+    /// Numbers of the keys that are not dropped.
+    live: Range<usize>,
+    /// The same as each writer knew them before its current transaction.
+    in_use: BTreeMap<u64, Range<usize>>,
+    /// Ranges of which some store may have destroyed its copy.
+    destroyed: Vec<Range<usize>>,
     observed: Observations,
     backups: BackupState,
     /// Number of ranges that the feed has reset.
@@ -110,9 +117,8 @@ impl Swarm {
     pub fn new(features: SwarmFeatures) -> Self {
         let log = CommitLog::new((0..features.keys).map(key));
         let backup_location = BackupLocation::in_memory();
-        Self {
-            shared: Arc::new(Shared { features, log, backup_location, state: Mutex::default() }),
-        }
+        let state = Mutex::new(State { live: 0..features.keys, ..State::default() });
+        Self { shared: Arc::new(Shared { features, log, backup_location, state }) }
     }
 
     /// Returns the features that clients have used on each key.
@@ -171,6 +177,7 @@ impl Workload for Swarm {
     fn verify(&self, client: WorkloadClient) -> ClientTask {
         let mut client = SwarmClient::new(client, &self.shared);
         Box::pin(async move {
+            client.destroy_again().await;
             if client.has(SwarmFeature::Backups)
                 && let Err(error) = client.restore_at_last().await
             {
@@ -246,11 +253,22 @@ impl Shared {
         format!("{:0width$}", self.log.event() * 1_000_000).into()
     }
 
-    /// Draws the numbers of some adjacent keys.
+    /// Returns the numbers of the keys that transactions may use.
+    fn live(&self) -> Range<usize> {
+        self.lock().live.clone()
+    }
+
+    /// Draws the number of one of these keys.
+    fn draw_key(&self, rng: &mut SimRng) -> usize {
+        let live = self.live();
+        live.start + rng.index(live.len())
+    }
+
+    /// Draws the numbers of some adjacent ones.
     fn draw_keys(&self, rng: &mut SimRng) -> Range<usize> {
-        let ends = [(); 2].map(|()| rng.index(self.features.keys));
+        let ends = [(); 2].map(|()| self.draw_key(rng));
         if rng.happens(Probability::percent(30)) {
-            0..self.features.keys
+            self.live()
         } else {
             ends[0].min(ends[1])..ends[0].max(ends[1]) + 1
         }

@@ -5,7 +5,7 @@
 //! proposed only when some replica has applied this one. The exception are the pessimistic locks
 //! that a leader moves from its memory to the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_base::error::LockKind;
@@ -24,7 +24,7 @@ use crate::check::commit_log::{Change, CommitLog};
 /// Writer of a commit log.
 pub(super) struct CommitRecorder {
     log: CommitLog,
-    keys: Vec<(Key, EncodedKey)>,
+    keys: BTreeMap<Key, EncodedKey>,
     recorded: BTreeSet<(RegionId, Index)>,
 }
 
@@ -33,6 +33,11 @@ impl CommitRecorder {
         let stored = |key: &Key| EncodedKey(keys::stored(api, KeyMode::Txn, key));
         let keys = log.keys().keys().map(|key| (key.clone(), stored(key))).collect();
         Self { keys, log, recorded: BTreeSet::new() }
+    }
+
+    /// Returns the keys that some stores may have destroyed, and others not.
+    pub(super) fn destroyed_keys(&self) -> Vec<EncodedKey> {
+        self.log.destroyed_keys().iter().map(|key| self.keys[key].clone()).collect()
     }
 
     /// Records an entry that the replica of `view` has just applied, unless another one was first.

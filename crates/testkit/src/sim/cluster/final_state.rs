@@ -101,7 +101,7 @@ impl SimCluster {
                     self.invariants.check_stale_reads_are_final(&*view)?;
                 }
                 let host = machine.host;
-                let data = self.invariants.data_hash(&*view, &region.range);
+                let data = self.invariants.data_hash(&*view, &region.range, &[]);
                 found.push((host, data.map_err(|error| format!("{host} cannot read: {error}"))?));
             }
             if let Some((host, _)) = found.iter().find(|(_, data)| *data != found[0].1) {

@@ -25,7 +25,7 @@ use std::fmt;
 use std::hash::{BuildHasher, Hasher};
 
 use kiva_base::map::SeededState;
-use kiva_base::{Epoch, KeyRange, PeerId, RegionId, StoreId, Timestamp};
+use kiva_base::{EncodedKey, Epoch, KeyRange, PeerId, RegionId, StoreId, Timestamp};
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Op, Order, ops_of};
 use kiva_raft::{Body, Entries, Entry, EntryId, Index, LogSlice, NodeId, Payload, RoleName, Term};
 use kiva_raftstore::apply::ApplyLoop;
@@ -67,10 +67,13 @@ pub(super) struct InvariantChecker {
     /// Range of each region in each version.
     ranges: BTreeMap<(RegionId, u64), KeyRange>,
     peers: BTreeMap<(StoreId, RegionId, PeerId), ObservedPeer>,
-    data: BTreeMap<(RegionId, Index), (StoreId, u64)>,
+    /// Hash of the data at an index, without this number of destroyed keys.
+    data: BTreeMap<(RegionId, Index, usize), (StoreId, u64)>,
     /// Result of a stale read at each timestamp, and the store that served it first.
     stale_reads: BTreeMap<Timestamp, (StoreId, Vec<Pair>)>,
     key_coverage: KeyCoverage,
+    /// True if a store has started after keys were destroyed, and so compares them again.
+    is_destruction_forgotten: bool,
     failure: Option<String>,
     /// Number of successful comparisons between two replicas.
     pub(super) comparisons: u64,
@@ -136,6 +139,7 @@ impl InvariantChecker {
 
     /// Checks that a restarted store remembers the terms and votes it has promised.
     pub(super) fn on_start(&mut self, store: StoreId, statuses: impl Iterator<Item = PeerStatus>) {
+        self.is_destruction_forgotten = !self.destroyed_keys().is_empty();
         self.peers.retain(|(other, ..), _| *other != store);
         for status in statuses {
             let region = region_id(&status);
@@ -386,26 +390,32 @@ impl InvariantChecker {
             // The target of a merge may already own the keys of the source.
             if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL)
                 // A damaged replica has to be whole only in the end.
-                && let Ok(data) = self.data_hash(&*view, &record.region.range)
+                && let Ok(data) = self.data_hash(&*view, &record.region.range, &self.destroyed_keys())
             {
                 self.compare(store, region, state.applied.index, data);
             }
         }
     }
 
-    /// Hashes the readable data of a range.
+    fn destroyed_keys(&self) -> Vec<EncodedKey> {
+        self.recorder.as_ref().map(CommitRecorder::destroyed_keys).unwrap_or_default()
+    }
+
+    /// Hashes the readable data of a range, except some keys.
     pub(super) fn data_hash(
         &self,
         view: &dyn EngineSnapshot,
         range: &KeyRange,
+        skipped: &[EncodedKey],
     ) -> Result<u64, EngineError> {
-        hash_data(view, range, self.gc_filter.and_then(|gc_filter| gc_filter(AFTER_ANY_RUN_MS)))
+        let filter = self.gc_filter.and_then(|gc_filter| gc_filter(AFTER_ANY_RUN_MS));
+        hash_data(view, range, skipped, filter)
     }
 
     /// Checks the leaders' own comparison of replicas: no fault here changes data, so none may
     /// differ.
     pub(super) fn on_compared(&mut self, store: StoreId, tally: &ConsistencyStats) {
-        if tally.divergent() > 0 {
+        if tally.divergent() > 0 && !self.is_destruction_forgotten {
             self.fail(format!("store {store} reports that replicas differ"));
         }
     }
@@ -470,7 +480,8 @@ impl InvariantChecker {
 
     /// Checks that replicas with equal applied indexes have equal data.
     pub(super) fn compare(&mut self, store: StoreId, region: RegionId, at: Index, data: u64) {
-        let (other, known) = *self.data.entry((region, at)).or_insert((store, data));
+        let position = (region, at, self.destroyed_keys().len());
+        let (other, known) = *self.data.entry(position).or_insert((store, data));
         if other != store {
             self.comparisons += 1;
         }
@@ -545,6 +556,7 @@ pub(super) fn has_orphaned_data(view: &dyn kiva_engine::EngineSnapshot) -> bool 
 fn hash_data(
     view: &dyn kiva_engine::EngineSnapshot,
     range: &KeyRange,
+    skipped: &[EncodedKey],
     mut judge: Option<Box<dyn DigestFilter>>,
 ) -> Result<u64, EngineError> {
     let mut hasher = SeededState::new(0).build_hasher();
@@ -554,7 +566,9 @@ fn hash_data(
     for cf in records.into_iter().chain(others) {
         let mut pairs = view.iter(cf, range, Order::Forward);
         while let Some((key, value)) = pairs.next()? {
-            if judge.as_mut().is_some_and(|judge| !judge.includes(cf, &key, &value)) {
+            if judge.as_mut().is_some_and(|judge| !judge.includes(cf, &key, &value))
+                || skipped.iter().any(|it| key.starts_with(it.as_bytes()))
+            {
                 continue;
             }
             hasher.write_usize(key.len());

@@ -38,7 +38,7 @@ impl SwarmClient {
             match self.client.rng.choose(&kinds) {
                 Some(Imports) => unknown.extend(self.import().await),
                 Some(RangeDeletions) => self.delete_range().await,
-                Some(DestroyedRanges) => self.destroy_range().await,
+                Some(DestroyedRanges) => self.drop_keys().await,
                 Some(_) => self.flash_back().await,
                 None => return,
             }
@@ -69,15 +69,6 @@ impl SwarmClient {
         let keys = self.shared.draw_keys(&mut self.client.rng);
         let request = BulkRequest::Delete(key(keys.start)..key(keys.end));
         let _ = self.request(request, keys.map(key).collect(), None).await;
-    }
-
-    async fn destroy_range(&mut self) {
-        self.pause(700).await;
-        let number = self.client.rng.index(self.shared.features.keys);
-        let gap = Key(kiva_base::successor(key(number).as_bytes()))..key(number + 1);
-        if self.client.kv.change_range(BulkRequest::Destroy(gap)).await.is_ok() {
-            self.shared.note([DestroyedRanges], [&key(number)]);
-        }
     }
 
     /// Resets all keys to an earlier state. Once begun, that has to be finished.

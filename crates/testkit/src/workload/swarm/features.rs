@@ -74,7 +74,7 @@ pub enum SwarmFeature {
     RangeDeletions,
     /// Flashbacks of all keys.
     Flashbacks,
-    /// `UnsafeDestroyRange` between two keys. It bypasses Raft, and must not cover keys in use.
+    /// Keys that are dropped like a table, and then removed by `UnsafeDestroyRange`.
     DestroyedRanges,
     /// A change feed.
     Feed,
@@ -259,7 +259,7 @@ impl SwarmFeatures {
     /// Returns true if keys may change past transactions.
     pub(super) fn has_bulk_changes(&self) -> bool {
         use SwarmFeature::*;
-        [Imports, RangeDeletions, Flashbacks].into_iter().any(|it| self.has(it))
+        [Imports, RangeDeletions, DestroyedRanges, Flashbacks].into_iter().any(|it| self.has(it))
     }
 
     /// Returns true if the feature is on.

@@ -94,8 +94,8 @@ impl SwarmClient {
         let weighted = |it: &SwarmFeature| repeat_n(*it, self.shared.features.weight(*it));
         let features = Vec::from_iter(among.iter().flat_map(weighted));
         let rng = &mut self.client.rng;
-        if rng.happens(Probability::percent(50)) {
-            self.favourite = rng.index(self.shared.features.keys);
+        if rng.happens(Probability::percent(50)) || !self.shared.live().contains(&self.favourite) {
+            self.favourite = self.shared.draw_key(rng);
         }
         let count = if features.is_empty() { 0 } else { rng.number(1..6) };
         let draw = |_| {
@@ -130,7 +130,7 @@ pub(super) fn write(txn: &mut Transaction, key: Key, op: WriteOp) {
 fn draw_call(shared: &Shared, feature: SwarmFeature, favourite: usize, rng: &mut SimRng) -> Call {
     let draw_key = |rng: &mut SimRng| {
         let is_favourite = rng.happens(Probability::percent(60));
-        key(if is_favourite { favourite } else { rng.index(shared.features.keys) })
+        key(if is_favourite { favourite } else { shared.draw_key(rng) })
     };
     let draw_batch = |rng: &mut SimRng| {
         let mut keys = Vec::from_iter((0..[1, 1, 3][rng.index(3)]).map(|_| draw_key(rng)));

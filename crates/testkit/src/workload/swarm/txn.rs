@@ -9,7 +9,7 @@ use kiva_client::{CommitError, CommitModes, IsolationLevel, ReadFrom, RunError, 
 use super::SwarmFeature::*;
 use super::program::{self, Call, Span};
 use super::steps::{Attempt, CallError};
-use super::{Shared, SwarmClient, key};
+use super::{Shared, SwarmClient, key, key_range};
 use crate::check::commit_log::Event;
 use crate::check::log_replay::{Answer, ObservedTxn};
 
@@ -27,6 +27,8 @@ impl SwarmClient {
         let shared = self.shared.clone();
         let official = self.official_client();
         while !shared.is_stopped() {
+            let live = shared.live();
+            shared.lock().in_use.insert(self.client.number, live);
             if let Some(client) = &official {
                 let only_reads = self.client.rng.happens(shared.features.reads);
                 let calls = self.draw_calls(if only_reads { &[Gets] } else { program::OFFICIAL });
@@ -53,6 +55,7 @@ impl SwarmClient {
                 self.run_once(&shared).await;
             }
             shared.note(take(&mut self.used), &take(&mut self.used_keys));
+            shared.lock().in_use.remove(&self.client.number);
             self.pause(shared.features.pause_ms_max).await;
         }
         self.commit_at_last().await;
@@ -61,8 +64,9 @@ impl SwarmClient {
     /// Repeats a transaction on the first and the last key until it commits.
     pub(super) async fn commit_at_last(&mut self) {
         let shared = self.shared.clone();
+        let live = shared.live();
         // A lock changes no value, which would hide a wrong one from the last reads.
-        let calls = [0, shared.features.keys - 1].map(|number| Call::Lock(key(number)));
+        let calls = [live.start, live.end - 1].map(|number| Call::Lock(key(number)));
         let official = self.official_client();
         loop {
             let is_committed = match &official {
@@ -245,7 +249,8 @@ impl SwarmClient {
     }
 
     async fn settle(&mut self, attempt: Attempt<'_>) {
-        let keys = attempt.with(|txn| txn.written_keys());
+        let mut keys = attempt.with(|txn| txn.written_keys());
+        keys.retain(|key| key_range(&self.shared.live()).contains(key.as_bytes()));
         let Some(key) = self.client.rng.choose(&keys) else { return };
         self.shared.note([Settles], [key]);
         match attempt.read(self.cluster.settle(attempt.start_ts(), key.clone()).await) {
