@@ -193,7 +193,13 @@ impl Replay<'_> {
             is_whole?;
         }
         let Some(commit_ts) = commit_ts else { return Ok(()) };
-        for (key, used) in txn.uses() {
+        // A transaction that is torn at a mere lock lacks no data, but has lost its hold on that key.
+        let has_lost_lock = |key: &Key| {
+            self.flashbacks.iter().any(|it| (txn.begin..last_applied).contains(&it.prepared))
+                && txn.steps.iter().any(|(it, step, _)| it == key && !matches!(step, Step::Read(_)))
+                && versions.iter().all(|(it, _)| *it != key)
+        };
+        for (key, used) in txn.uses().into_iter().filter(|(key, _)| !has_lost_lock(key)) {
             self.check_commit(txn, key, &used, (commit_ts, last_applied))
                 .map_err(|violation| format!("the commit at {commit_ts} {violation}"))?;
         }
