@@ -98,9 +98,16 @@ pub trait Engine: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the ranges that cannot be read because of damaged files. Costs next to nothing.
+    /// Returns the ranges that cannot be read because of damaged files, in order. If there are very
+    /// many, single readable keys between them are included. Costs next to nothing.
     fn lost_ranges(&self) -> Vec<LostRange> {
         Vec::new()
+    }
+
+    /// Gives up lost ranges, durably: their keys are afterwards missing, or have older values.
+    /// Slow: call it on a background thread.
+    fn accept_loss(&self, _lost: &[LostRange]) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Switches to the newest format that a cluster version allows, durably. Older binaries cannot
@@ -215,7 +222,7 @@ pub struct LostRange {
     pub cf: Cf,
     /// The keys.
     pub range: KeyRange,
-    /// The damaged file, which may have been deleted since.
+    /// The damaged file.
     pub path: PathBuf,
 }
 

@@ -269,7 +269,14 @@ pub const SCRUB_STEP_BYTES_MIN: u64 = 1024 * 1024;
 pub const SCRUB_STEP_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Lost ranges that one table may cause. More are joined with the keys between them.
-pub const LOST_RANGES_PER_TABLE_MAX: usize = 32;
+pub const LOST_RANGES_PER_TABLE_MAX: usize = 1_024;
+
+/// Parts into which keys that are written again may cut the lost ranges. Each change writes all of
+/// them to the manifest: some megabytes.
+pub const LOST_SPANS_MAX: usize = 65_536;
+
+/// Such parts that are reported one by one, which stores ask for in each tick. More are joined.
+pub const LOST_RANGES_EXACT_MAX: usize = 1_024;
 
 /// Delay before a repair is retried that has failed, or met a running compaction.
 pub const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(200);

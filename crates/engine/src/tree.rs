@@ -265,6 +265,9 @@ impl Shared {
             file.guard.set_obsolete(false);
         }
         manifest.commit(prepared).map_err(|error| self.fail(error))?;
+        if next.edit.changes_lost {
+            self.store.quarantine(&next.version.lost);
+        }
         versions.install(next);
         // Tables and memtable change places in one step, so that a reader has the flushed entries
         // in either.
@@ -401,6 +404,10 @@ impl Engine for TreeEngine {
 
     fn lost_ranges(&self) -> Vec<LostRange> {
         self.shared.describe_lost(&self.shared.views.current().version)
+    }
+
+    fn accept_loss(&self, lost: &[LostRange]) -> Result<()> {
+        self.shared.accept_loss(lost.iter().map(|it| KeySpan::of(it.cf, &it.range)))
     }
 
     fn upgrade_format_for(&self, version: ClusterVersion) -> Result<()> {

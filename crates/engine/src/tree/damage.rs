@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! a read, a compaction or the scrub fails ─▶ find the unreadable keys ─▶ record them as lost
-//!                                          ─▶ copy the rest of each table ─▶ the file is deleted
+//!                                          ─▶ copy the rest of each table
 //! ```
 //!
 //! Reads of lost keys fail, also after a restart, and all else works as before. The caller replaces
-//! the range from another replica. Only a salvage makes it readable as it is.
+//! the range from another replica. Only a salvage makes it readable as it is. The file stays until
+//! one of the two has happened.
 //!
 //! An I/O error proves nothing about the data, and may hit all replicas at once. It fails the read,
 //! and postpones background work; only a salvage gives such data up.
@@ -23,10 +24,10 @@ use kiva_base::{IgnorePoison, KeyRange};
 use super::compaction::Compaction;
 use super::error::{Result, damaged};
 use super::format::table::Sstable;
-use super::read::merging_iter::MergingIter;
 use super::recovery::Tolerance;
 use super::span::{KeySpan, family_of};
-use super::version::{Height, LostSpan, TreeFormat, TreeVersion, VersionBuilder};
+use super::version::lost::{LostSpan, LostSpans};
+use super::version::{Height, TreeFormat, TreeVersion, VersionBuilder};
 use super::{Options, Shared, TreeEngine};
 use crate::limits::LOST_RANGES_PER_TABLE_MAX;
 use crate::{Cf, LostRange};
@@ -44,9 +45,7 @@ impl TreeEngine {
         let mut all = VersionBuilder::new(&version);
         for (height, table) in version.tables() {
             let unreadable = table.unreadable_spans(&|_| true)?;
-            for span in lost_spans(&version, height, &unreadable) {
-                all.add_lost(LostSpan { span, file: table.file.id() });
-            }
+            all.add_lost(&lost_spans(&version, height, table.file.id(), &unreadable));
             on_progress(table.totals.data_bytes());
         }
         Ok(self.shared.describe_lost(&all.version))
@@ -72,18 +71,23 @@ impl TreeEngine {
     /// in them may be missing or have older values. The others stay lost, if the format
     /// [records that](Self::records_lost_ranges).
     pub fn salvage(&self, accepted: &[KeyRange]) -> Result<()> {
-        let shared = &self.shared;
-        shared.repair_files()?;
-        let mut versions = shared.versions.lock().ignore_poison();
-        let mut next = VersionBuilder::new(&versions.current);
-        for (range, cf) in accepted.iter().flat_map(|it| Cf::OF_CLIENTS.map(|cf| (it, cf))) {
-            next.forget_lost(&KeySpan::of(cf, range));
-        }
-        shared.commit(&mut versions, next, 0)
+        let in_all_families = |range| Cf::OF_CLIENTS.map(|cf| KeySpan::of(cf, range));
+        self.shared.accept_loss(accepted.iter().flat_map(in_all_families))
     }
 }
 
 impl Shared {
+    /// Drops all known damage, and makes these spans readable as they are.
+    pub(crate) fn accept_loss(&self, spans: impl Iterator<Item = KeySpan>) -> Result<()> {
+        self.repair_files()?;
+        let mut versions = self.versions.lock().ignore_poison();
+        let mut next = VersionBuilder::new(&versions.current);
+        for span in spans {
+            next.forget_lost(&span);
+        }
+        self.commit(&mut versions, next, 0)
+    }
+
     /// Returns true if a damaged file does not stop the engine.
     pub(crate) fn quarantines_damage(&self) -> bool {
         self.store.options.quarantines_damage
@@ -91,11 +95,11 @@ impl Shared {
     }
 
     pub(crate) fn describe_lost(&self, version: &TreeVersion) -> Vec<LostRange> {
-        let describe = |lost: &LostSpan| {
+        let describe = |lost: LostSpan| {
             let (cf, range) = lost.span.to_range()?;
             Some(LostRange { cf, range, path: self.store.path_of(lost.file) })
         };
-        version.lost.iter().filter_map(describe).collect()
+        version.lost.listed().into_iter().filter_map(describe).collect()
     }
 
     /// Replaces the tables that use a reported file.
@@ -147,21 +151,21 @@ impl Shared {
         let table = version.table_at(height, key).filter(|table| table.uses_file(file));
         let Some(table) = table.cloned() else { return Ok(None) };
         let unreadable = table.unreadable_spans(&|blob| blob == file)?;
-        let lost = lost_spans(&version, height, &unreadable);
-        if !lost.is_empty() && family_of(key) == Some(Cf::Local) {
-            // No other replica has these records.
-            let reason = "it has records of the store itself, which cannot be rebuilt";
-            return Err(self.fail(damaged(&self.store.path_of(file), reason)));
-        }
         let mut versions = self.versions.lock().ignore_poison();
         // Otherwise the range may have new data by now.
         if !versions.current.has_table(height, &table) {
             return Ok(None);
         }
-        let mut next = VersionBuilder::new(&versions.current);
-        for span in lost {
-            next.add_lost(LostSpan { span, file });
+        // Under the lock, or a key that is flushed meanwhile would count as lost.
+        let lost = lost_spans(&versions.current, height, file, &unreadable);
+        if !lost.is_empty() && family_of(key) == Some(Cf::Local) {
+            // No other replica has these records.
+            let reason = "it has records of the store itself, which cannot be rebuilt";
+            drop(versions);
+            return Err(self.fail(damaged(&self.store.path_of(file), reason)));
         }
+        let mut next = VersionBuilder::new(&versions.current);
+        next.add_lost(&lost);
         if next.edit.changes_lost {
             self.commit(&mut versions, next, 0)?;
         }
@@ -169,17 +173,17 @@ impl Shared {
     }
 }
 
-/// Returns a few spans that cover the unreadable ones at a height, except for replaced keys.
-fn lost_spans(version: &TreeVersion, height: Height, unreadable: &[KeySpan]) -> Vec<KeySpan> {
-    let is_replaced = |span: &KeySpan| {
-        let [above, _] = version.levels_of(&span.start).split(height + 1);
-        let newer = || {
-            let mut entries = MergingIter::uncached(span, above.iter().map(|(_, run)| run))?;
-            entries.next().map(|entry| entry.is_some())
-        };
-        *span == KeySpan::inclusive(&span.start, &span.start) && newer().unwrap_or(false)
-    };
-    let lost = Vec::from_iter(unreadable.iter().filter(|span| !is_replaced(span)).cloned());
-    let neighbours = lost.len().div_ceil(LOST_RANGES_PER_TABLE_MAX).max(1);
-    lost.chunks(neighbours).filter_map(|some| some.iter().cloned().reduce(KeySpan::union)).collect()
+/// Returns spans that cover the unreadable ones of a table, except for replaced keys.
+fn lost_spans(
+    version: &TreeVersion,
+    height: Height,
+    file: u64,
+    unreadable: &[KeySpan],
+) -> LostSpans {
+    let Some(first) = unreadable.first() else { return LostSpans::default() };
+    let [above, _] = version.levels_of(&first.start).split(height + 1);
+    let neighbours = unreadable.chunks(unreadable.len().div_ceil(LOST_RANGES_PER_TABLE_MAX));
+    let spans = neighbours.filter_map(|some| some.iter().cloned().reduce(KeySpan::union));
+    let lost = LostSpans::from_iter(spans.map(|span| LostSpan { span, file }));
+    lost.without_keys_of(&Vec::from_iter(above.iter().map(|(_, run)| run.clone())))
 }

@@ -5,18 +5,20 @@ pub(crate) mod cache;
 pub(crate) mod os;
 pub(crate) mod output;
 pub(crate) mod purge;
+mod quarantine;
 pub(crate) mod reader;
 pub(crate) mod reports;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use xxhash_rust::xxh3::Xxh3;
 
 use self::cache::BlockCache;
+use self::quarantine::Quarantine;
 use self::reports::ReadReports;
 use super::error::{Result, io_error};
 use super::format::frame::{FrameEncoder, FrameHandle};
@@ -41,6 +43,7 @@ pub(crate) struct FileStore {
     pub(crate) descriptors: DescriptorCache,
     pub(crate) reads: Sharded<ReadCounters>,
     pub(crate) reports: ReadReports,
+    quarantine: Mutex<Quarantine>,
     /// Bytes written, by [`WriteJob`].
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
@@ -76,6 +79,7 @@ impl FileStore {
             descriptors: DescriptorCache::new(options.open_files),
             reads: Sharded::new(ReadCounters::default),
             reports: ReadReports::default(),
+            quarantine: Mutex::default(),
             written: Default::default(),
             // The page cache is not reproducible.
             is_in_memory: is_stepped || os::is_in_memory(&lock),
@@ -146,10 +150,7 @@ impl Drop for FileGuard {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut() {
             self.store.descriptors.remove(self.id);
-            let path = self.path();
-            if let Err(error) = self.store.io("remove", &path, || fs::remove_file(&path)) {
-                tracing::warn!(%error, "an obsolete file stays until the next start");
-            }
+            self.store.remove_unused(self.id);
         }
     }
 }

@@ -54,6 +54,8 @@ pub struct Options {
     pub compaction_filter: Option<Arc<dyn CompactionFilterFactory>>,
     /// Source of crash points, errors and delays, for tests and benchmarks.
     pub io_hook: Option<IoHook>,
+    /// Source of errors of reads from tables and blob files, for tests.
+    pub read_hook: Option<Arc<dyn Fn() -> io::Result<()> + Send + Sync>>,
 }
 
 impl Default for Options {
@@ -72,6 +74,7 @@ impl Default for Options {
             scrub_interval: SCRUB_INTERVAL,
             compaction_filter: None,
             io_hook: None,
+            read_hook: None,
         }
     }
 }

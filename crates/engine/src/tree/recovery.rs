@@ -114,7 +114,7 @@ impl CheckedTables {
             files.insert(id, file);
         }
         let mut version = TreeVersion::new(TreeFormat::Separated);
-        version.lost = content.lost.into();
+        version.lost = content.lost.into_iter().collect();
         for ((height, _), listed) in content.tables {
             let blobs: Vec<_> =
                 listed.blobs.iter().map(|(id, bytes)| (files[id].clone(), *bytes)).collect();
@@ -144,11 +144,12 @@ pub(super) fn remove_unlisted(
 ) -> Result<()> {
     let files = version.tables().flat_map(|(_, table)| table.files());
     let listed = BTreeSet::from_iter(files.map(|(file, _)| file.id()));
-    let mut unlisted = Vec::new();
+    let mut unused = Vec::new();
     for id in names(&store.directory.join(TABLES_DIR))?.iter().flat_map(|it| it.parse::<u64>()) {
         store.next_id.fetch_max(id.saturating_add(1), Ordering::Relaxed);
-        unlisted.extend((!listed.contains(&id)).then(|| store.path_of(id)));
+        unused.extend((!listed.contains(&id)).then_some(id));
     }
+    let mut unlisted = Vec::new();
     for name in names(&store.directory)? {
         if name != CURRENT && name != TABLES_DIR && !manifest.ends_with(&name) {
             unlisted.push(store.directory.join(name));
@@ -160,6 +161,10 @@ pub(super) fn remove_unlisted(
     if !current.is_symlink() {
         store.io("sync", &current, || fs::File::open(&current)?.sync_all())?;
         store.sync_directory(&store.directory)?;
+    }
+    store.quarantine(&version.lost);
+    for id in unused {
+        store.remove_unused(id);
     }
     unlisted.iter().try_for_each(|it| fs::remove_file(it).map_err(|e| io_error("remove", it, e)))
 }

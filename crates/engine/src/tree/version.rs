@@ -14,11 +14,13 @@
 pub(crate) mod approximate_size;
 pub(crate) mod excise;
 pub(crate) mod file_usage;
+pub(crate) mod lost;
 pub(crate) mod run;
 pub(crate) mod version_set;
 
 use std::sync::Arc;
 
+use self::lost::LostSpans;
 use self::run::SortedRun;
 use super::format::table::{Sstable, TableTotals};
 use super::span::{KeySpan, family_of};
@@ -41,14 +43,6 @@ pub(crate) enum TreeFormat {
     Current,
 }
 
-/// Keys within one family whose newest entries may have been in a damaged file. Older entries would
-/// give wrong answers, so reads fail until the span is deleted or replaced.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LostSpan {
-    pub(crate) span: KeySpan,
-    pub(crate) file: u64,
-}
-
 /// Runs of a family, the highest first. None is empty.
 #[derive(Clone, Default)]
 pub(crate) struct Levels(pub(super) Vec<(Height, Arc<SortedRun>)>);
@@ -58,8 +52,7 @@ pub(crate) struct Levels(pub(super) Vec<(Height, Arc<SortedRun>)>);
 pub(crate) struct TreeVersion {
     pub(crate) format: TreeFormat,
     pub(crate) families: [Levels; Cf::ALL.len()],
-    /// Mostly none.
-    pub(crate) lost: Arc<[LostSpan]>,
+    pub(crate) lost: LostSpans,
 }
 
 /// Difference between two versions. Removals come first.
@@ -104,7 +97,7 @@ impl Levels {
 
 impl TreeVersion {
     pub(crate) fn new(format: TreeFormat) -> Self {
-        Self { format, families: Default::default(), lost: Arc::default() }
+        Self { format, families: Default::default(), lost: LostSpans::default() }
     }
 
     /// Returns the position in [`Self::families`] of the levels with a stored key.
@@ -190,23 +183,28 @@ impl VersionBuilder {
         }
     }
 
-    /// Makes reads of a span fail.
-    pub(crate) fn add_lost(&mut self, new: LostSpan) {
-        if !self.version.lost.iter().any(|lost| lost.span.covers(&new.span)) {
-            self.version.lost = self.version.lost.iter().cloned().chain([new]).collect();
-            self.edit.changes_lost = true;
-        }
+    /// Makes reads of some spans fail.
+    pub(crate) fn add_lost(&mut self, new: &LostSpans) {
+        self.set_lost(self.version.lost.union(new));
     }
 
     /// Makes a span readable, because its data has been deleted, or its loss accepted.
     pub(crate) fn forget_lost(&mut self, span: &KeySpan) {
-        if self.version.lost.iter().any(|lost| lost.span.overlaps(span)) {
-            let rests = self.version.lost.iter().flat_map(|lost| {
-                let rests = lost.span.without(std::slice::from_ref(span));
-                rests.into_iter().map(|span| LostSpan { span, file: lost.file })
-            });
-            self.version.lost = rests.collect();
-            self.edit.changes_lost = true;
+        if !self.version.lost.overlapping(span).is_empty() {
+            self.set_lost(self.version.lost.without(std::slice::from_ref(span)));
         }
+    }
+
+    /// Makes the keys of a run readable that is newer than all tables.
+    fn forget_lost_keys(&mut self, run: &[Arc<Sstable>]) {
+        let lost = &self.version.lost;
+        if run.iter().any(|table| !lost.overlapping(&table.span).is_empty()) {
+            self.set_lost(lost.without_keys_of(&[Arc::new(run.iter().cloned().collect())]));
+        }
+    }
+
+    fn set_lost(&mut self, lost: LostSpans) {
+        self.edit.changes_lost |= lost != self.version.lost;
+        self.version.lost = lost;
     }
 }

@@ -235,7 +235,7 @@ impl Shared {
         match self.list_keys(cf, range, weight_max) {
             Ok(Some(mut keys)) => deletes.listed.append(&mut keys),
             Ok(None) => {
-                let is_lost = version.lost.iter().any(|lost| lost.span.overlaps(&span));
+                let is_lost = !version.lost.overlapping(&span).is_empty();
                 let size = approximate(version.levels_of(&span.start), &span);
                 let bytes = if is_lost { self.store.options.memtable_bytes } else { size.bytes };
                 deletes.spans.push((span, bytes));

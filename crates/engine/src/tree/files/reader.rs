@@ -153,6 +153,9 @@ pub(crate) fn malformed(file: &TreeFile) -> EngineError {
 fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
     let store = &file.guard.store;
     let failed = |error| read_error(&file.guard.path(), error);
+    if let Some(hook) = &store.options.read_hook {
+        hook().map_err(failed)?;
+    }
     let open = store.descriptors.get(file.id());
     let mut buffer = vec![0; len];
     // This thread serves other requests too. It reads only from the page cache, and opens no file,

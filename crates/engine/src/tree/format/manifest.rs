@@ -116,8 +116,9 @@ impl ManifestWriter {
         // edit starts a new manifest.
         if let Some(log) = self.log.take().filter(|log| log.len < log.len_max) {
             let added = edit.added.iter().map(|(height, table)| (*height, table));
-            let lost = edit.changes_lost.then_some(&version.lost[..]);
-            let bytes = edits::encode(version.format, lost, &edit.removed, added, is_listed);
+            let lost = edit.changes_lost.then(|| version.lost.all());
+            let bytes =
+                edits::encode(version.format, lost.as_deref(), &edit.removed, added, is_listed);
             self.write(&log.file, &path_of(&self.store.directory, self.number), &bytes, log.len)?;
             return Ok(log.appended(self.number, &bytes));
         }
@@ -132,8 +133,9 @@ impl ManifestWriter {
                 current: encode_current(number, xxh3_128(&bytes), LEGACY_TAG),
             }
         } else {
-            let lost = Some(&version.lost[..]).filter(|lost| !lost.is_empty());
-            let bytes = edits::encode(version.format, lost, &[], version.tables(), &|_| false);
+            let lost = Some(version.lost.all()).filter(|lost| !lost.is_empty());
+            let bytes =
+                edits::encode(version.format, lost.as_deref(), &[], version.tables(), &|_| false);
             let file = self.create(&path_of(directory, number), &bytes)?;
             let len_max = MANIFEST_BYTES_MIN.max(4 * bytes.len() as u64);
             ManifestLog { file, len: 0, len_max, checksum: Box::default() }.appended(number, &bytes)

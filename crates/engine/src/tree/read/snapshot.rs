@@ -49,21 +49,26 @@ impl TreeSnapshot {
         deleting.map(|it| it.deleted_at(key, self.seqno)).max().unwrap_or(0)..self.seqno
     }
 
-    /// Fails if a damaged table may have had a key.
+    /// Fails if a damaged table may have had the newest entry of a key.
     fn check_not_lost(&self, key: &[u8]) -> Result<()> {
-        match self.view.version.lost.iter().find(|lost| lost.span.contains(key)) {
-            Some(lost) => {
-                Err(damaged(&self.view.store.path_of(lost.file), "some of its keys are lost"))
-            }
-            None => Ok(()),
+        let Some(lost) = self.view.version.lost.of(key) else { return Ok(()) };
+        let visible = self.visible_at(key);
+        let mut memtables = self.view.memtables.iter();
+        if lost.span == KeySpan::inclusive(key, key)
+            && memtables.any(|it| it.get(key, KeyHash::of_key(key), &visible).is_some())
+        {
+            return Ok(());
         }
+        Err(damaged(&self.view.store.path_of(lost.file), "some of its keys are lost"))
     }
 
     /// Ends a scan at the first bound of a range tombstone or a lost span, and returns the rest.
     fn cut_at_bound(&self, ScanState { span, order, .. }: &mut ScanState) -> Option<KeySpan> {
         let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
         let ranges = deleting.flat_map(|memtable| memtable.range_tombstones());
-        let lost = self.view.version.lost.iter().flat_map(|it| [&*it.span.start, &*it.span.end]);
+        let lost = self.view.version.lost.overlapping(span);
+        let (nearest, _) = order.orient(lost.first(), lost.last());
+        let lost = nearest.into_iter().flat_map(|it| [&*it.span.start, &*it.span.end]);
         let bounds = ranges.flat_map(|(range, _)| [range.start, range.end]).chain(lost);
         let inner = bounds.filter(|bound| *span.start < **bound && **bound < *span.end);
         let cut = if *order == Order::Forward { inner.min() } else { inner.max() };

@@ -24,7 +24,7 @@ use crate::tree::version::TreeFormat;
 
 /// Marker file of a complete engine.
 const MARKER: &str = "KIVA";
-/// Temporary name of the marker.
+/// Temporary name of the marker, as [`kiva_durable::write`] chooses it.
 const MARKER_NEW: &str = "KIVA.new";
 const LOCK_FILE: &str = "lock";
 /// Directory of the tree.

@@ -121,6 +121,7 @@ impl VersionSet {
         run: Vec<Arc<Sstable>>,
         bytes_min: u64,
     ) {
+        next.forget_lost_keys(&run);
         let tops = next.version.families.iter().filter_map(|levels| Some(levels.0.first()?.0));
         // A compaction within L0 may write to a height that excisions have emptied.
         let tops = tops.chain(self.running().map(Compaction::top));

@@ -137,6 +137,7 @@ impl Shared {
                 // Tables have no range tombstones, so an entry under one must end here.
                 if entry.seqno > memtable.deleted_at(key, SeqNo::MAX)
                     && (!entry.is_tombstone
+                        || version.lost.of(key).is_some()
                         || older.any(|it| cf != Cf::Lock || it.may_contain(key)))
                 {
                     output.add(key, &entry.into(), entry.seqno)?;

@@ -78,6 +78,7 @@ fn any_flipped_bit_gives_no_wrong_value_and_heals_with_the_replaced_range() {
         let ranges = tree.engine.lost_ranges();
         let is_listed = |number: &u32| ranges.iter().any(|it| it.range.contains(&key(*number)));
         assert_eq!(Vec::from_iter((0..KEYS).filter(is_listed)), lost);
+        assert!(file.exists() || ranges.is_empty());
         let mut scan = tree.engine.snapshot().iter(Cf::Default, &KeyRange::ALL, Order::Reverse);
         let scanned = std::iter::from_fn(|| scan.next().transpose());
         assert_eq!(scanned.collect::<Result<Vec<_>, _>>().is_err(), !ranges.is_empty());
@@ -87,6 +88,7 @@ fn any_flipped_bit_gives_no_wrong_value_and_heals_with_the_replaced_range() {
         tree.replace(0..u32::MAX, &all);
         assert_eq!(tree.scan(), all);
         assert_eq!(tree.engine.lost_ranges(), []);
+        assert!(!file.exists());
     }
     assert!(losses >= 10, "{losses}");
 }
@@ -126,9 +128,32 @@ fn a_lost_key_can_be_written_again_and_a_lost_range_deleted() {
     assert!((1..KEYS as usize / 10).contains(&lost.len()), "{lost:?}");
     tree.write(|batch| batch.put(Cf::Default, &key(lost[0]), &value(lost[0], 1)));
     assert_eq!(unreadable(&tree), lost[1..]);
+    tree.settle();
+    let tree = SteppedTree::open(tree.close(), quarantining());
+    assert_eq!(unreadable(&tree), lost[1..], "also after a flush and a restart");
+    tree.flush(|batch| batch.delete(Cf::Default, &key(lost[1])));
+    tree.ingest(&[(lost[2], "ingested".into())]);
+    tree.engine.compact().expect("compacts");
+    assert_eq!([lost[1], lost[2]].map(|it| tree.get(it)), [None, Some("ingested".into())]);
     tree.flush(|batch| batch.delete_range(Cf::Default, &KeyRange::ALL));
     tree.settle();
     assert_eq!((tree.engine.lost_ranges(), tree.numbers()), (vec![], vec![]));
+}
+
+#[test]
+fn the_most_keys_that_may_be_written_into_a_lost_range_stay_readable() {
+    let count = kiva_engine::limits::LOST_SPANS_MAX as u32;
+    let tree = SteppedTree::new(quarantining());
+    tree.ingest(&[0, count + 1].map(|number| (number, "lost".into())));
+    flip_bit(&tree.engine.client_files()[0], 3);
+    assert!(try_get(&tree, 0).is_err());
+    tree.settle();
+    tree.ingest(&pairs(1..count + 1, 1));
+    let tree = SteppedTree::open(tree.close(), quarantining());
+    let is_readable = [0, 1, count - 1, count].map(|number| try_get(&tree, number).is_ok());
+    assert_eq!(is_readable, [false, true, true, false]);
+    tree.engine.accept_loss(&tree.engine.lost_ranges()).expect("salvages");
+    assert_eq!(tree.numbers().len(), count as usize);
 }
 
 #[test]

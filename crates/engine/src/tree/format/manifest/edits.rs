@@ -25,7 +25,8 @@ use crate::tree::format::frame::FrameHandle;
 use crate::tree::format::table::stats::{Expiries, TableStats};
 use crate::tree::format::table::{Sstable, TableTotals};
 use crate::tree::span::{KeySpan, family_of};
-use crate::tree::version::{Height, LostSpan, TreeFormat};
+use crate::tree::version::lost::LostSpan;
+use crate::tree::version::{Height, TreeFormat};
 
 const FILE: u64 = 1;
 const ADD: u64 = 2;
