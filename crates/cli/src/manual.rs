@@ -1,11 +1,13 @@
 //! `kiva completion` and `kiva man`: files that are generated from the command line's definition.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
 use clap_complete::Shell;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
+use kiva_durable::Audience;
 
 /// Flags of `kiva completion`.
 #[derive(Debug, Args)]
@@ -38,10 +40,21 @@ pub(crate) fn print_completion(
 /// Writes a manual page for each command.
 pub(crate) fn write_pages(args: &ManArgs, kiva: Command) -> Result<ExitStatus, CliError> {
     let folder = &args.folder;
-    let written =
-        std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(kiva, folder));
+    let mut kiva = kiva.disable_help_subcommand(true);
+    kiva.build();
+    let written = kiva_durable::create_folder(folder, Audience::Umask)
+        .and_then(|()| write_with_subcommands(&kiva, folder));
     written.map_err(|error| {
         CliError::refused(format!("cannot write to {}: {error}", folder.display()))
     })?;
     Ok(ExitStatus::Done)
+}
+
+fn write_with_subcommands(command: &Command, folder: &Path) -> io::Result<()> {
+    let page = clap_mangen::Man::new(command.clone());
+    let mut text = Vec::new();
+    page.render(&mut text)?;
+    kiva_durable::write(&folder.join(page.get_filename()), text, Audience::Umask)?;
+    let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+    shown.try_for_each(|it| write_with_subcommands(it, folder))
 }

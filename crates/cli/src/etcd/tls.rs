@@ -153,11 +153,12 @@ fn self_signed(trust: &TlsFiles, folder: &Path, name: &str) -> Result<TlsCredent
         NewPair(issued.map_err(exit::from_certificate)?).save(folder, name)?;
     }
     // Scripts look for the files under etcd's names.
-    fs::create_dir_all(folder.join(name))?;
+    kiva_durable::create_folder(&folder.join(name), kiva_durable::Audience::Umask)?;
     for (target, link) in pair_paths(Path::new(".."), name).iter().zip(["cert.pem", "key.pem"]) {
         let link = folder.join(name).join(link);
         if !link.exists() {
-            symlink(target, link)?;
+            symlink(target, &link)?;
+            kiva_durable::sync_name(&link)?;
         }
     }
     Ok(TlsCredentials::open(trust.clone().with_identity(cert, key))?)

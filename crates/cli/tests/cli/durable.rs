@@ -45,6 +45,7 @@ fn finished_files_and_folders_are_synced_with_their_names() {
     let lines = [
         format!("{ctl} export --raw {root}/keys.csv"),
         format!("{ctl} backup create {root}/backups/nightly --via command"),
+        format!("man {root}/share/man"),
         format!("{cert} ca"),
         format!("{cert} client ann"),
         format!("{cert} revoke {root}/tls/certs/ann.pem"),
