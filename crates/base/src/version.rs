@@ -91,6 +91,8 @@ pub enum Feature {
     DisplacedRollbacks,
     /// Messages by which a store without the scheduler finds successors for its leaders.
     LeaderHandover,
+    /// Messages by which a replica fetches the ranges that it has lost from the others.
+    RangeRepair,
 }
 
 impl Feature {
@@ -117,6 +119,7 @@ impl Feature {
         Self::BackupWorkers,
         Self::DisplacedRollbacks,
         Self::LeaderHandover,
+        Self::RangeRepair,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -152,6 +155,7 @@ impl Feature {
             Self::BackupWorkers => (5, "backup-workers"),
             Self::DisplacedRollbacks => (6, "displaced-rollbacks"),
             Self::LeaderHandover => (6, "leader-handover"),
+            Self::RangeRepair => (6, "range-repair"),
         };
         (ClusterVersion(since), name)
     }

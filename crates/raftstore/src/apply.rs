@@ -26,6 +26,7 @@ use kiva_raftlog::{Log, RegionLog};
 use crate::command::LogCommand;
 use crate::flashback::{FlashbackStep, apply_flashback_step};
 use crate::flaw::{StoreFlaw, StoreFlaws};
+use crate::gc_watermark::GcWatermark;
 use crate::limits::APPLY_BATCH_MAX;
 use crate::membership;
 use crate::merge::{self, apply_merge_step, check_can_split_or_merge};
@@ -36,6 +37,8 @@ use crate::meta::{self, ApplyState, RegionRecord};
 use crate::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use crate::options::Options;
 use crate::proposal::{Completions, ProposalError};
+use crate::repair::Patch;
+use crate::repair::receiver::PatchReceiver;
 use crate::safe_ts::{LedRegion, SafeTs, SafeTsCandidate};
 use crate::split::{Split, apply_split};
 use state_ring::ApplyStateRing;
@@ -169,6 +172,10 @@ impl ApplyLoop {
                         state_ring::leave(region, delegate, &mut self.batch);
                     }
                 }
+                ApplyMsg::Patch(region, patch, gc_watermark) => {
+                    self.write_batch()?;
+                    self.apply_patch(region, &patch, &gc_watermark)?;
+                }
                 ApplyMsg::ComputeSafeTs(fresh, led) => {
                     self.write_batch()?;
                     applied.push(self.compute_safe_ts(fresh, &led));
@@ -185,6 +192,33 @@ impl ApplyLoop {
         let regions =
             self.regions.values().filter(|delegate| delegate.state_before_removal.is_none());
         regions.map(|delegate| (&*delegate.record, delegate.state))
+    }
+
+    /// Writes a patch, if it still fits. Otherwise the peer requests another.
+    fn apply_patch(
+        &self,
+        region: RegionId,
+        patch: &Patch,
+        gc_watermark: &GcWatermark,
+    ) -> Result<(), EngineError> {
+        let Some(ApplyDelegate { record, state, log, state_before_removal: None, .. }) =
+            self.regions.get(&region)
+        else {
+            return Ok(());
+        };
+        // Like a snapshot, it may bring back what a running step of GC takes for deleted.
+        let written = gc_watermark.unless_installing(|| {
+            let receiver = PatchReceiver {
+                record,
+                applied: state.applied,
+                log,
+                lost: self.engine.lost_ranges(),
+                gc_watermark: gc_watermark.get(),
+                flaws: self.flaws,
+            };
+            receiver.batch_for(patch).map(|batch| self.engine.write(&batch))
+        });
+        written.flatten().unwrap_or(Ok(()))
     }
 
     /// Asks the observer for the new safe timestamps.

@@ -18,8 +18,10 @@ use crate::ingest::ingest;
 use crate::message::{ApplyResult, BackgroundTask, EntryView, StoreMsg};
 use crate::meta::{self, ApplyState, MergeState, MetaError, RegionRecord};
 use crate::observer::RegionScan;
+use crate::repair;
 use crate::snapshot::{self, ReceivedSnapshot, SnapshotTotals, WriteMethod};
 use crate::split::check::find_split_keys;
+use crate::transport::{Content, Envelope};
 
 impl BackgroundTask {
     /// Runs the task. An error is final: the outcome is unknown, and the store stops.
@@ -39,26 +41,8 @@ impl BackgroundTask {
     ) -> Result<ApplyResult, EngineError> {
         match self {
             Self::ComputeDigest { region, entry_view, expiry_filter } => {
-                let EntryView { index, view, vanished_ms } = entry_view;
-                let mut judge = expiry_filter(vanished_ms);
-                let judge = judge.as_mut().map(|judge| &mut **judge as &mut dyn DigestFilter);
-                let found = compute_digest(&*view, region, judge, should_continue);
-                Ok(match found {
-                    Ok(Some(found)) => {
-                        let sum = found.sum();
-                        let size = found.size();
-                        let range = found.record.region.range;
-                        ApplyResult::DigestComputed { region, index, range, sum, size }
-                    }
-                    // The region is gone, or the store is shutting down.
-                    Ok(None) => ApplyResult::NoResult,
-                    Err(error) => {
-                        // The store can still serve its other regions.
-                        let region_id = region.get();
-                        tracing::error!(region_id, %error, "failed to read a replica");
-                        ApplyResult::NoResult
-                    }
-                })
+                let filter = expiry_filter(entry_view.vanished_ms);
+                Ok(digest(region, &entry_view, filter, should_continue))
             }
             Self::InstallSnapshot { record, last, file, gc_watermark, flaws } => {
                 if !flaws.has(StoreFlaw::SnapshotWithoutGcWatermark) {
@@ -104,6 +88,11 @@ impl BackgroundTask {
                 }
                 Ok(ApplyResult::Notify(region, message))
             }
+            Self::ReadPatch(request, reply) => Ok(read_patch(engine, &request, *reply)),
+            Self::RaiseGcWatermark(it, to) => it.raise(to, engine).map(|()| ApplyResult::NoResult),
+            Self::ClearUnownedDamage => {
+                repair::receiver::clear_unowned(engine).map(|()| ApplyResult::NoResult)
+            }
             Self::FetchLog(fetch) => {
                 fetch.run();
                 Ok(ApplyResult::NoResult)
@@ -114,6 +103,45 @@ impl BackgroundTask {
             }
         }
     }
+}
+
+fn digest(
+    region: RegionId,
+    entry_view: &EntryView,
+    mut filter: Option<Box<dyn DigestFilter>>,
+    should_continue: &mut dyn FnMut(usize) -> bool,
+) -> ApplyResult {
+    let filter = filter.as_mut().map(|filter| &mut **filter as &mut dyn DigestFilter);
+    let found = compute_digest(&*entry_view.view, region, filter, should_continue);
+    match found {
+        Ok(Some(found)) => {
+            let sum = found.sum();
+            let size = found.size();
+            let range = found.record.region.range;
+            ApplyResult::DigestComputed { region, index: entry_view.index, range, sum, size }
+        }
+        // The region is gone, or the store is shutting down.
+        Ok(None) => ApplyResult::NoResult,
+        Err(error) => {
+            // The store can still serve its other regions.
+            let region_id = region.get();
+            tracing::error!(region_id, %error, "failed to read a replica");
+            ApplyResult::NoResult
+        }
+    }
+}
+
+fn read_patch(
+    engine: &dyn Engine,
+    request: &repair::PatchRequest,
+    mut reply: Envelope,
+) -> ApplyResult {
+    let Some(answer) = repair::source::answer(engine, reply.region, reply.epoch.version, request)
+    else {
+        return ApplyResult::NoResult;
+    };
+    reply.content = Content::Repair(Box::new(answer));
+    ApplyResult::Notify(reply.region, Box::new(StoreMsg::Send(vec![reply])))
 }
 
 /// Replaces the data of a region by a snapshot, durably.

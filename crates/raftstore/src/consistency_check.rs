@@ -13,13 +13,13 @@
 //!    when it applies the entry, and computes the digest on a background thread.
 //! 2. When the leader has the digests of all members, those that differ from the majority are
 //!    divergent ([`evaluate`]).
-//! 3. A divergent replica is removed, provided that all others are available. The scheduler then
-//!    adds a new one, which gets its data by a snapshot.
+//! 3. A divergent replica gets a snapshot of the leader, once the others form a majority. It keeps
+//!    its data until that has arrived.
 //! 4. A divergent leader tells the others ([`ConsistencyMsg::Divergent`]), and transfers
 //!    leadership. They refuse to transfer it back.
 //!
-//! A replica reports itself as divergent if it has keys in a [lost
-//! range](kiva_engine::Engine::lost_ranges), or if its log has lost an entry that it still needs.
+//! A replica reports itself as divergent if its log has lost an entry that it still needs, or if it
+//! has lost keys while the cluster version is too low for a [repair](crate::repair).
 //!
 //! Without a majority, as in a group of two, the divergence is only logged.
 //!
@@ -46,7 +46,7 @@ pub enum ConsistencyMsg {
         /// Combined hash of the digest.
         sum: u64,
     },
-    /// To all members: the sender is divergent and must be removed.
+    /// To all members: the sender is divergent and needs a snapshot.
     Divergent,
 }
 

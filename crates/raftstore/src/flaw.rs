@@ -21,6 +21,8 @@ kiva_base::seeded_flaws! {
         AppliedIndexWrittenFirst,
         /// A waiting caller is notified by any entry applied at its index, regardless of the term.
         ProposalMatchedByIndex,
+        /// A patch for lost keys is written without the entries that were applied after it.
+        PatchWithoutReplay,
         /// A removed peer leaves no tombstone.
         NoTombstone,
         /// A peer that lost its log returns and votes.

@@ -106,6 +106,7 @@ pub mod read_delegate;
 pub mod recovery;
 mod region_ranges;
 mod registry;
+pub mod repair;
 pub mod roll_call;
 pub mod router;
 pub mod runtime;

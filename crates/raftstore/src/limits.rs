@@ -260,9 +260,28 @@ pub const LOG_DELETE_BURST: u64 = 8;
 /// delays all syncs where the file system discards blocks.
 pub const LOG_DELETE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Election timeouts for which a leader keeps its last follower although that is damaged: enough to
-/// add a replica of the usual size.
-pub const LAST_FOLLOWER_ELECTION_TIMEOUTS: u32 = 60;
+/// Size at which a patch for lost keys ends, and a request for one. The apply loop writes it at
+/// once.
+pub const PATCH_BYTES: usize = 1024 * 1024;
+
+/// Largest patch. It has room for the largest value, and fits into a frame.
+pub const PATCH_BYTES_MAX: usize = 20 * 1024 * 1024;
+
+/// Most bytes of entries by which a patch may be behind its receiver, whose apply loop reads them.
+pub const PATCH_REPLAY_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Milliseconds by which the GC watermark of its receiver may rise before a patch is useless.
+pub const PATCH_GC_MARGIN_MS: u64 = 5_000;
+
+/// Most election timeouts between two requests for the same keys. The pause doubles up to that, so
+/// that repeated answers leave room on a slow link.
+pub const PATCH_RETRY_TIMEOUTS_MAX: u64 = 8;
+
+/// Election timeouts for which a member's report of its damage holds. It repeats that in each.
+pub const DAMAGE_REPORT_TIMEOUTS: u64 = 3;
+
+/// Election timeouts after a failed snapshot for a divergent replica before the next one.
+pub const RESYNC_PAUSE_TIMEOUTS: u64 = 10;
 
 /// Most regions in one message of a roll call: 60 KiB, so that it delays no heartbeat.
 pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;

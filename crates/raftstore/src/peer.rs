@@ -37,6 +37,8 @@ mod merge;
 mod propose;
 mod ready;
 mod removal;
+mod repair;
+mod resync;
 mod safe_ts;
 mod size;
 mod snapshot_retry;
@@ -79,6 +81,8 @@ use load::LoadTracker;
 use members::MemberCache;
 use merge::MergeProgress;
 use removal::Removals;
+use repair::RepairState;
+use resync::ResyncState;
 use safe_ts::SafeTsState;
 use snapshot_retry::SnapshotRetries;
 use split::SplitState;
@@ -122,6 +126,8 @@ pub(crate) struct PeerFsm {
     engine: Arc<dyn Engine>,
     merge_progress: MergeProgress,
     consistency_check: ConsistencyCheck,
+    repair: RepairState,
+    resync: ResyncState,
     voter_check: Option<Box<VoterCheck>>,
     /// Received snapshot, until Raft accepts it or something newer.
     incoming_snapshot: Option<(EntryId, ReceivedSnapshot)>,
@@ -140,6 +146,8 @@ struct HotState {
     /// True if the iteration brought more than progress of writes.
     has_events: bool,
     ingest: IngestPhase,
+    /// True while a follower gets no appends; see [`resync`].
+    is_resyncing: bool,
     /// Index of the last proposed entry that may change the range.
     last_range_change: Index,
     /// Apply progress, as last reported by the apply loop.
@@ -351,6 +359,7 @@ impl PeerFsm {
             pending_writes: Vec::new(),
             proposals: ProposalQueue::new(options.flaws),
             ingest: IngestPhase::Idle,
+            is_resyncing: false,
             phase: PeerPhase::Normal,
             published: None,
         };
@@ -374,6 +383,8 @@ impl PeerFsm {
             split: SplitState::default(),
             merge_progress: MergeProgress::default(),
             consistency_check: ConsistencyCheck::default(),
+            repair: RepairState::default(),
+            resync: ResyncState::default(),
             voter_check: None,
             reads: PeerReads::new(options.seed),
             follower_reads: FollowerReads::default(),
@@ -582,6 +593,7 @@ impl PeerFsm {
     /// Reports the result of sending a snapshot. Raft sends another one at once if it arrived and
     /// did not help, and after a pause if it did not arrive.
     pub(crate) fn report_snapshot(&mut self, to: Peer, arrived: bool) {
+        self.resync.on_snapshot_sent(to.id, arrived, self.clock.ticks);
         let to = node_id(to.id);
         if arrived {
             self.snapshot_retries.forget(to);
@@ -653,6 +665,8 @@ impl PeerFsm {
                 self.truncate();
                 self.hot.proposals.on_snapshot(state.applied.index);
                 self.unlisted_peers.clear();
+                self.resync.divergent.remove(&self.peer.id);
+                self.check_lost_entry();
                 let waiting = match std::mem::replace(&mut self.hot.phase, PeerPhase::Normal) {
                     PeerPhase::InstallingSnapshot(waiting) => waiting,
                     PeerPhase::Normal | PeerPhase::Destroying { .. } => {

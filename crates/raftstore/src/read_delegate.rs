@@ -75,6 +75,8 @@ pub struct ReadDelegate {
     is_hibernating: AtomicBool,
     /// Generation of the data when it last began to.
     idle_generation: AtomicU32,
+    /// True if the replica has lost keys, and so has every other one.
+    is_beyond_repair: AtomicBool,
 }
 
 impl ReadDelegate {
@@ -89,12 +91,23 @@ impl ReadDelegate {
             accesses: AccessCounter::default(),
             is_hibernating: AtomicBool::new(false),
             idle_generation: AtomicU32::new(0),
+            is_beyond_repair: AtomicBool::new(false),
         }
     }
 
     /// Returns the current state.
     pub fn info(&self) -> Arc<PeerInfo> {
         self.info.read().ignore_poison().clone()
+    }
+
+    /// Returns true if the replica has lost keys, and all others have answered that they lack them.
+    pub fn is_beyond_repair(&self) -> bool {
+        self.is_beyond_repair.load(Ordering::SeqCst)
+    }
+
+    /// Sets that, and returns the earlier value.
+    pub(crate) fn set_beyond_repair(&self, is_beyond: bool) -> bool {
+        self.is_beyond_repair.swap(is_beyond, Ordering::SeqCst)
     }
 
     /// Returns true if the local leader may serve a read at `now` without a message, under an

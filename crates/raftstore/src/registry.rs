@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
 use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, Timestamp};
-use kiva_engine::Engine;
+use kiva_engine::LostRange;
 use kiva_raftlog::slow_store::SlowStoreDetector;
 
 use crate::consistency_check::{ConsistencyStats, DestroyedRanges};
@@ -87,9 +87,9 @@ impl RegionRegistry {
     }
 
     /// Returns the regions that have keys in a lost range of the engine.
-    pub(crate) fn damaged(&self, engine: &dyn Engine) -> BTreeSet<RegionId> {
+    pub(crate) fn damaged(&self, lost: &[LostRange]) -> BTreeSet<RegionId> {
         let mut damaged = BTreeSet::new();
-        for lost in engine.lost_ranges() {
+        for lost in lost {
             // A region also owns the range of a snapshot that is about to replace the damage.
             let has_keys = |region: &RegionId| {
                 let info = self.get(*region).map(|delegate| delegate.info());

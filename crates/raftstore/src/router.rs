@@ -161,7 +161,13 @@ impl Router {
 
     /// Returns the regions whose local replica has lost keys to a damaged file, by id.
     pub fn damaged_regions(&self) -> Vec<RegionId> {
-        Vec::from_iter(self.shared.regions.damaged(&*self.shared.engine))
+        Vec::from_iter(self.shared.regions.damaged(&self.shared.engine.lost_ranges()))
+    }
+
+    /// Returns true if another replica of a region may have the keys that this one has lost.
+    pub fn is_repairable(&self, region: RegionId) -> bool {
+        let delegate = self.read_delegate(region);
+        delegate.is_none_or(|it| it.info().region.peers.len() != 1 && !it.is_beyond_repair())
     }
 
     /// Returns the read delegate of a region; `None` without a local peer.

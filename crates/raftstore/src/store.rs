@@ -32,6 +32,7 @@ mod hibernate;
 mod merge;
 mod peers;
 mod recovery;
+mod repair;
 mod safe_ts;
 mod slow_disk;
 mod timing;
@@ -41,7 +42,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kiva_base::{Epoch, Moment, Peer, RegionError, RegionId, StoreId};
-use kiva_engine::Engine;
+use kiva_engine::{Engine, LostRange};
 use kiva_raft::{Body, EntryId, HardState, Index, OpenError, Term};
 use kiva_raftlog::slow_store::SlowStoreDetector;
 use kiva_raftlog::{Log, Tombstone};
@@ -116,7 +117,8 @@ pub struct StoreLoop {
     /// Ticks until the next consistency check, and the region checked last.
     ticks_until_check: u64,
     last_checked: Option<RegionId>,
-    /// Regions of the store that had lost keys to a damaged file at the last tick.
+    /// Ranges that the engine had lost at the last tick, and the regions with keys in them.
+    lost: Vec<LostRange>,
     damaged: BTreeSet<RegionId>,
     out: Outbox,
 }
@@ -182,6 +184,7 @@ impl StoreLoop {
             confirmed_safe_ts: Vec::new(),
             ticks_until_check,
             last_checked: None,
+            lost: Vec::new(),
             damaged: BTreeSet::new(),
             out: Outbox::default(),
         }
@@ -470,6 +473,27 @@ impl StoreLoop {
         self.out.envelopes.push((to, Envelope::between_stores(self.id, to, content)));
     }
 
+    /// Handles a message that is not for Raft.
+    fn on_other_message(&mut self, envelope: &Envelope, now: Moment) {
+        let Envelope { region, from, to, epoch, content, .. } = envelope;
+        match content {
+            Content::Raft(_) => {}
+            Content::Removed => self.on_peer_removed(*region, *to, *epoch),
+            Content::SafeTs(safe) => self.on_safe_ts(safe),
+            Content::Merge(message) => self.on_merge_message(envelope, message),
+            Content::Compare(message) => self.on_consistency_message(envelope, message),
+            Content::Repair(message) => self.on_repair_message(envelope, message),
+            Content::Hibernate { term, last } => self.on_hibernate(envelope, *term, *last, now),
+            Content::StoreAlive => self.on_alive(from.store),
+            Content::Handover(message) => {
+                if let Some(reply) = self.regions.handover.on_message(from.store, *message) {
+                    self.reply_to_store(from.store, Content::Handover(reply));
+                }
+            }
+            Content::RollCall(message) => self.on_roll_call(from.store, message),
+        }
+    }
+
     /// Returns the peer and the Raft message of an envelope, if the message is to be stepped.
     fn recipient<'a, 'b>(
         &'a mut self,
@@ -480,42 +504,9 @@ impl StoreLoop {
         if to.store != self.id {
             return None;
         }
-        let message = match content {
-            Content::Raft(message) => message,
-            Content::Removed => {
-                self.on_peer_removed(*region, *to, *epoch);
-                return None;
-            }
-            Content::SafeTs(safe) => {
-                self.on_safe_ts(safe);
-                return None;
-            }
-            Content::Merge(message) => {
-                self.on_merge_message(envelope, message);
-                return None;
-            }
-            Content::Compare(message) => {
-                self.on_consistency_message(envelope, message);
-                return None;
-            }
-            Content::Hibernate { term, last } => {
-                self.on_hibernate(envelope, *term, *last, now);
-                return None;
-            }
-            Content::StoreAlive => {
-                self.on_alive(from.store);
-                return None;
-            }
-            Content::Handover(message) => {
-                if let Some(reply) = self.regions.handover.on_message(from.store, *message) {
-                    self.reply_to_store(from.store, Content::Handover(reply));
-                }
-                return None;
-            }
-            Content::RollCall(message) => {
-                self.on_roll_call(from.store, message);
-                return None;
-            }
+        let Content::Raft(message) = content else {
+            self.on_other_message(envelope, now);
+            return None;
         };
         if self.is_excluded(*region, *to) {
             return None;

@@ -16,6 +16,7 @@ use kiva_raft::{Body, EntryId, Index, Message, Term};
 use crate::consistency_check::ConsistencyMsg;
 use crate::handover::HandoverMsg;
 use crate::meta::{decode_region, load_gc_watermark};
+use crate::repair::RepairMsg;
 use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
 use crate::snapshot::{SnapshotId, SnapshotMeta};
@@ -67,6 +68,8 @@ pub enum Content {
     SafeTs(Vec<SafeTs>),
     /// Part of a consistency check, see [`crate::consistency_check`].
     Compare(ConsistencyMsg),
+    /// Part of a [repair](crate::repair).
+    Repair(Box<RepairMsg>),
     /// Part of a merge, see [`crate::merge`].
     Merge(MergeMsg),
     /// The leader hibernates. A follower with the same log may hibernate, too.
@@ -110,11 +113,13 @@ impl Content {
                 Body::Append { .. } | Body::Propose { .. } | Body::Snapshot(_) => Lane::Bulk,
                 _ => Lane::Control,
             },
+            Self::Repair(message) if message.size() > 0 => Lane::Bulk,
             Self::SafeTs(_) => Lane::Bulk,
             // These two take the place of heartbeats.
             Self::Hibernate { .. } | Self::StoreAlive => Lane::Control,
             Self::Removed
             | Self::Compare(_)
+            | Self::Repair(_)
             | Self::Merge(_)
             | Self::RollCall(_)
             | Self::Handover(_) => Lane::Control,
@@ -134,6 +139,7 @@ impl Content {
             Self::Merge(MergeMsg::Refused) => "MergeRefused",
             Self::Hibernate { .. } => "Hibernate",
             Self::StoreAlive => "StoreAlive",
+            Self::Repair(_) => "Repair",
             Self::RollCall(_) => "RollCall",
             Self::Handover(_) => "Handover",
         }

@@ -21,6 +21,7 @@ use kiva_raftlog::codec::{self, Input, PayloadKind};
 use crate::consistency_check::ConsistencyMsg;
 use crate::handover::HandoverMsg;
 use crate::meta::{FieldReader, decode_named, encode_named};
+use crate::repair::RepairMsg;
 use crate::roll_call::RollCallMsg;
 use crate::safe_ts::SafeTs;
 use crate::transport::{Content, Envelope, MergeMsg};
@@ -105,6 +106,7 @@ pub fn size_estimate(envelope: &Envelope) -> usize {
         Content::Raft(message) => message,
         Content::Removed | Content::Hibernate { .. } | Content::StoreAlive => return ENVELOPE_SIZE,
         Content::SafeTs(safe) => return ENVELOPE_SIZE + safe.len() * SAFE_TS_SIZE,
+        Content::Repair(message) => return 2 * ENVELOPE_SIZE + message.size(),
         Content::RollCall(message) => return ENVELOPE_SIZE + message.regions() * SAFE_TS_SIZE,
         Content::Merge(MergeMsg::Request { source, .. }) => {
             return ENVELOPE_SIZE * (1 + source.peers.len()) + range + bounds(&source.range);
@@ -174,6 +176,10 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
         Content::Handover(HandoverMsg::Offer(newest)) => {
             out.push(HANDOVER_OFFER);
             encode_varint(newest.0, out);
+        }
+        Content::Repair(message) => {
+            out.push(REPAIR);
+            message.encode(out);
         }
         Content::RollCall(message) => {
             out.push(ROLL_CALL);
@@ -299,6 +305,7 @@ const DIVERGENT: u8 = 24;
 const ROLL_CALL: u8 = 25;
 const HANDOVER_REQUEST: u8 = 26;
 const HANDOVER_OFFER: u8 = 27;
+const REPAIR: u8 = 28;
 
 /// Size of one region in a safe-timestamp message, in bytes: current timestamps take nine.
 const SAFE_TS_SIZE: usize = 16;
@@ -402,6 +409,7 @@ fn decode_content(input: &mut Input, (from, to): (u64, u64)) -> Result<Content, 
             let term = Term(input.varint()?);
             return Ok(Content::Hibernate { term, last: codec::decode_entry_id(input)? });
         }
+        REPAIR => return Ok(Content::Repair(Box::new(RepairMsg::decode(input)?))),
         ROLL_CALL => return Ok(Content::RollCall(Box::new(RollCallMsg::decode(input)?))),
         HANDOVER_REQUEST => return Ok(Content::Handover(HandoverMsg::Request)),
         HANDOVER_OFFER => {

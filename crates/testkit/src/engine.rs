@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kiva_base::{IgnorePoison, KeyRange};
+use kiva_base::{IgnorePoison, KeyRange, RangeSet};
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
 use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Size, WriteBatch,
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Op, Size, WriteBatch,
 };
 
 /// Memory engine under the control of a test. A clone is another handle to the same engine.
@@ -28,7 +28,7 @@ struct EngineControls {
     /// Number of the operation that fails; zero for none.
     failing_operation: AtomicU64,
     is_stalled: AtomicBool,
-    lost: Mutex<Vec<KeyRange>>,
+    lost: Mutex<Vec<LostRange>>,
 }
 
 /// Call of a [watched](TestEngine::watched) engine.
@@ -81,9 +81,28 @@ impl TestEngine {
         self.controls.is_stalled.store(is_stalled, Ordering::SeqCst);
     }
 
-    /// Sets the ranges that the engine reports as lost. They stay readable.
-    pub fn set_lost(&self, ranges: &[KeyRange]) {
-        *self.controls.lost.lock().ignore_poison() = ranges.to_vec();
+    /// Deletes a range, and reports it as lost until a batch deletes it again. Reads do not fail.
+    pub fn lose(&self, cf: Cf, range: KeyRange) {
+        let mut batch = WriteBatch::new();
+        batch.delete_range(cf, &range);
+        self.memory.write(&batch).expect("the engine works");
+        self.controls.lost.lock().ignore_poison().push(LostRange { cf, range, path: "7".into() });
+    }
+
+    fn forget_lost(&self, batch: &WriteBatch) {
+        let mut all = self.controls.lost.lock().ignore_poison();
+        for lost in std::mem::take(&mut *all) {
+            let deleted = batch.ops().filter_map(|op| match op {
+                Op::DeleteRange { cf, start, end } if cf == lost.cf => {
+                    KeyRange::new(start.to_vec(), end.to_vec())
+                }
+                _ => None,
+            });
+            let rest = RangeSet::from_iter([lost.range.clone()]).without(&deleted.collect());
+            all.extend(
+                rest.ranges().iter().map(|it| LostRange { range: it.clone(), ..lost.clone() }),
+            );
+        }
     }
 
     fn is_stalled(&self) -> bool {
@@ -127,6 +146,7 @@ impl Engine for TestEngine {
         self.report(EngineCall::BeforeWrite(batch));
         self.count_write();
         self.memory.write(batch)?;
+        self.forget_lost(batch);
         self.report(EngineCall::AfterWrite);
         Ok(())
     }
@@ -150,10 +170,7 @@ impl Engine for TestEngine {
     }
 
     fn lost_ranges(&self) -> Vec<LostRange> {
-        let lost = self.controls.lost.lock().ignore_poison().clone();
-        lost.into_iter()
-            .map(|range| LostRange { cf: Cf::Default, range, path: "7".into() })
-            .collect()
+        self.controls.lost.lock().ignore_poison().clone()
     }
 
     fn health(&self) -> Health {

@@ -67,6 +67,8 @@ impl ApplyQueue {
 fn size_of(message: &ApplyMsg) -> usize {
     match message {
         ApplyMsg::Entries { entries, .. } => entries.size(),
+        // It causes a flush, however small it is.
+        ApplyMsg::Patch(..) => APPLY_HEALTH_CHECK_BYTES,
         _ => 0,
     }
 }

@@ -9,9 +9,11 @@ use kiva_raft::{Entries, Index};
 use smallvec::SmallVec;
 
 use super::StoreMsg;
+use crate::gc_watermark::GcWatermark;
 use crate::meta::{ApplyState, RegionRecord};
 use crate::observer::RegionScan;
 use crate::proposal::Completions;
+use crate::repair::Patch;
 use crate::safe_ts::{LedRegion, SafeTsCandidate};
 use crate::split::check::SplitCheckResult;
 
@@ -33,6 +35,8 @@ pub enum ApplyMsg {
     Remove(RegionId),
     /// Leaves the apply state of a region to an ingestion, until the region is registered again.
     Pause(RegionId),
+    /// Replaces lost ranges by a patch, whose entry is applied.
+    Patch(RegionId, Box<Patch>, Arc<GcWatermark>),
     /// Computes the safe timestamps of these regions, led by this store, from a fresh timestamp.
     ComputeSafeTs(Timestamp, Vec<LedRegion>),
 }

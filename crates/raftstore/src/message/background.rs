@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, RegionId};
+use kiva_base::{KeyRange, RegionId, Timestamp};
 use kiva_raft::{Entry, EntryId};
 use kiva_raftlog::RegionLog;
 
@@ -15,8 +15,10 @@ use crate::log_fetch::LogFetch;
 use crate::meta::{ApplyState, RegionRecord};
 use crate::observer::RegionScan;
 use crate::recovery::Rebuild;
+use crate::repair::PatchRequest;
 use crate::snapshot::ReceivedSnapshot;
 use crate::split::check::SizeBounds;
+use crate::transport::Envelope;
 
 /// A background task.
 #[derive(Debug)]
@@ -83,6 +85,12 @@ pub enum BackgroundTask {
         /// See [`Options::expiry_filter`](crate::options::Options::expiry_filter).
         expiry_filter: fn(u64) -> Option<Box<dyn DigestFilter>>,
     },
+    /// Answers a request for lost keys, in this envelope.
+    ReadPatch(PatchRequest, Box<Envelope>),
+    /// Raises the GC watermark to that of a patch.
+    RaiseGcWatermark(Arc<GcWatermark>, Timestamp),
+    /// Deletes the lost ranges that belong to no region of the store.
+    ClearUnownedDamage,
     /// Runs a scan for the observer.
     Scan(RegionScan),
     /// Reads log entries into the page cache.
@@ -120,10 +128,15 @@ impl BackgroundTask {
     /// Returns the queue of the task.
     pub fn queue(&self) -> TaskQueue {
         match self {
-            Self::FlushSplit(_) | Self::Notify { .. } | Self::Scan(_) => TaskQueue::Urgent,
+            Self::FlushSplit(_)
+            | Self::Notify { .. }
+            | Self::Scan(_)
+            | Self::ReadPatch(..)
+            | Self::RaiseGcWatermark(..) => TaskQueue::Urgent,
             Self::InstallSnapshot { .. }
             | Self::Ingest { .. }
             | Self::DestroyPeer { .. }
+            | Self::ClearUnownedDamage
             | Self::Rebuild { .. } => TaskQueue::Data,
             Self::ComputeDigest { .. } | Self::CheckSplit { .. } => TaskQueue::LowPriority,
             Self::FetchLog(_) => TaskQueue::LogFetch,

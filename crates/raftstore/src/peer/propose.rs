@@ -211,7 +211,9 @@ impl PeerFsm {
                 self.track_proposal(proposed, smallvec![completion]);
             }
             AdminCommand::ChangePeers(changes) => {
-                if let Err(refusal) = check_can_change_members(&record) {
+                if let Err(refusal) = check_can_change_members(&record)
+                    .and_then(|()| self.check_keeps_copies(&changes))
+                {
                     completion.complete(Err(refusal.into()));
                     return;
                 }
@@ -235,8 +237,8 @@ impl PeerFsm {
     }
 
     /// Returns an error if a member is not active. A merge needs all members, and the region is
-    /// unavailable until they have answered; so does the removal of a divergent replica.
-    pub(super) fn check_all_peers_active(&self) -> Result<(), RegionError> {
+    /// unavailable until they have answered.
+    fn check_all_peers_active(&self) -> Result<(), RegionError> {
         let status = self.node.status();
         let mut others = status.progress.iter().filter(|progress| progress.id != status.id);
         match others.find(|progress| !progress.is_active) {
@@ -251,8 +253,8 @@ impl PeerFsm {
 
     fn transfer_leader(&mut self, to: kiva_base::Peer) -> Result<(), ProposalError> {
         let refuse = |reason: String| Err(RegionError::Other(reason).into());
-        if self.is_divergent(to.id) {
-            return refuse(format!("peer {} is damaged, and about to be replaced", to.id));
+        if self.is_unfit(to.id) {
+            return refuse(format!("peer {} is damaged, and not repaired yet", to.id));
         }
         let progress = self.node.status().progress;
         let target = progress.iter().find(|progress| progress.id == node_id(to.id));

@@ -29,7 +29,7 @@ impl PeerFsm {
         if has_events {
             self.advance_split(options, out);
             self.advance_merge(out);
-            self.remove_divergent_peers(options, out);
+            self.advance_repair(options, out);
             self.advance_voter_check(options);
         }
         self.propose_pending_writes();
@@ -134,6 +134,9 @@ impl PeerFsm {
             return;
         }
         for message in messages {
+            if self.hot.is_resyncing && self.resync.withholds(&message) {
+                continue;
+            }
             let Some(message) = self.cap_commit_index(message) else { continue };
             let Some(to) = self.peer_by_node_id(message.to) else {
                 tracing::debug!(

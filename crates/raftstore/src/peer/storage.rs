@@ -96,28 +96,37 @@ impl LogStore for PeerStorage {
         found
     }
 
-    /// Describes the current content of `data`. The view is kept for the sender; nothing is built
-    /// until then.
     fn snapshot(&self, _to: NodeId, index: Index) -> Result<Snapshot, LogError> {
-        let view = self.engine.snapshot();
-        let loaded = meta::load_region(&*view, self.region)
-            .and_then(|record| Ok(record.zip(meta::load_apply_state(&*view, self.region)?)));
-        let (record, state) = match loaded {
-            Ok(Some(loaded)) => loaded,
-            Ok(None) => return Err(LogError::Pending),
-            Err(error) => {
-                let region_id = self.region.get();
-                tracing::error!(region_id, %error, "failed to read the snapshot state");
-                return Err(LogError::Pending);
-            }
-        };
-        if state.applied.index < index {
+        take_snapshot(&*self.engine, self.region, index, &self.log_state)
+    }
+}
+
+/// Describes the current content of `data`. The view is kept for the sender; nothing is built
+/// until then.
+pub(super) fn take_snapshot(
+    engine: &dyn Engine,
+    region: RegionId,
+    index: Index,
+    log_state: &Mutex<SharedLogState>,
+) -> Result<Snapshot, LogError> {
+    let view = engine.snapshot();
+    let loaded = meta::load_region(&*view, region)
+        .and_then(|record| Ok(record.zip(meta::load_apply_state(&*view, region)?)));
+    let (record, state) = match loaded {
+        Ok(Some(loaded)) => loaded,
+        Ok(None) => return Err(LogError::Pending),
+        Err(error) => {
+            let region_id = region.get();
+            tracing::error!(region_id, %error, "failed to read the snapshot state");
             return Err(LogError::Pending);
         }
-        let data = meta::encode_region(&record).into();
-        let size = size_estimate(&*self.engine, &record.region.range).bytes;
-        let mut log_state = self.log_state.lock().ignore_poison();
-        log_state.view = Some(SnapshotView { last: state.applied, data: view, size });
-        Ok(Snapshot { last: state.applied, membership: record.membership, data })
+    };
+    if state.applied.index < index {
+        return Err(LogError::Pending);
     }
+    let data = meta::encode_region(&record).into();
+    let size = size_estimate(engine, &record.region.range).bytes;
+    let mut log_state = log_state.lock().ignore_poison();
+    log_state.view = Some(SnapshotView { last: state.applied, data: view, size });
+    Ok(Snapshot { last: state.applied, membership: record.membership, data })
 }

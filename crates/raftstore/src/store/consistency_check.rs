@@ -30,29 +30,13 @@ impl StoreLoop {
         }
     }
 
-    /// Tells the peers whether they have lost keys to a damaged file.
-    pub(super) fn check_damage(&mut self) {
-        let damaged = self.regions.damaged(&*self.engine);
-        let before = std::mem::take(&mut self.damaged);
-        for region in before.union(&damaged) {
-            // The others belong to other loops.
-            if self.peers.get(region).is_some()
-                && self.peer_for_update(*region).is_some()
-                && let Some(peer) = self.peers.get_mut(region)
-            {
-                peer.set_damaged(damaged.contains(region), &mut self.out);
-            }
-        }
-        self.damaged = damaged;
-    }
-
     /// Handles a message of a member about its data.
     pub(super) fn on_consistency_message(&mut self, envelope: &Envelope, message: &ConsistencyMsg) {
         let Envelope { region, from, to, .. } = envelope;
         let peer = self.peers.get_mut(region).filter(|it| it.peer().id == to.id);
         let Some(peer) = peer.filter(|it| !it.is_destroying()) else { return };
         peer.on_consistency_message(*from, message, &self.regions.tally);
-        if peer.has_divergent_peer() {
+        if peer.has_unfit_member() {
             self.peer_for_update(*region);
         }
     }

@@ -381,6 +381,29 @@ fn consistency_messages_survive_encoding() {
 }
 
 #[test]
+fn repair_messages_survive_encoding() {
+    use crate::repair::{Patch, PatchRequest};
+    let gc_watermark = Timestamp(9);
+    let ranges = vec![
+        (kiva_engine::Cf::Write, KeyRange::prefix("a")),
+        (kiva_engine::Cf::Lock, KeyRange::ALL),
+    ];
+    let messages = [
+        RepairMsg::Damaged,
+        RepairMsg::Outvoted,
+        RepairMsg::Request(PatchRequest { id: 300, gc_watermark, ranges }),
+        RepairMsg::Patch(Patch { version: 2, applied: Index(7), gc_watermark, batch: "b".into() }),
+        RepairMsg::NoCopy(300),
+    ];
+    let envelopes = messages.map(|message| Envelope {
+        content: Content::Repair(Box::new(message)),
+        ..envelope(3, Body::NewerTerm)
+    });
+    let frame = encode_frames(&envelopes, NO_LIMIT).remove(0);
+    assert_eq!(decode_frame(frame).unwrap(), envelopes);
+}
+
+#[test]
 fn malformed_frames_are_rejected() {
     let refused = |body: &[u8]| decode_frame(sealed(body)).unwrap_err();
     let flags = refused(&[0x20, 1, 2, 3, 31, 32, 5, 1, 12, 7]);

@@ -1,15 +1,11 @@
-//! Consistency checks detect and remove divergent replicas, and damaged ones report themselves.
+//! Consistency checks detect divergent replicas, which a snapshot then replaces in place.
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, Peer, PeerId};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raftlog::disk::{Disk, OpenMode};
-use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
-use kiva_raftstore::limits::LAST_FOLLOWER_ELECTION_TIMEOUTS;
-use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
-use kiva_testkit::stepped::{TestCluster, peer, put_batch};
+use kiva_testkit::stepped::{TestCluster, put_batch};
 
 /// Creates one region on this many stores, with frequent consistency checks. The first store leads,
 /// and all have a key.
@@ -63,29 +59,49 @@ fn consistent_replicas_are_left_alone() {
 }
 
 #[test]
-fn a_divergent_replica_is_removed_and_can_be_replaced() {
+fn a_divergent_replica_keeps_its_data_until_a_snapshot_has_arrived() {
     let mut cluster = cluster(3);
     corrupt(&cluster, 2, "a", b"2");
-    cluster.tick(60);
-    assert_eq!(members(&cluster, 1), [1, 3]);
-    assert_eq!(cluster.stored_value(2, "a"), None, "what it had is cleared away");
-    // The scheduler replaces the missing peer.
-    let new = Peer { id: PeerId::new(202).unwrap(), ..peer(2) };
-    cluster.change_peer(PeerChange::Add(new)).unwrap();
-    cluster.tick(60);
-    assert_eq!(cluster.stored_value(2, "a").as_deref(), Some("1"));
-    assert_eq!(members(&cluster, 1).len(), 3);
+    cluster.fails_snapshot_reads = true;
+    cluster.tick(150);
+    assert_eq!(cluster.stored_value(2, "a").as_deref(), Some("2"));
+    cluster.fails_snapshot_reads = false;
+    cluster.tick(150);
+    assert_whole(&mut cluster);
 }
 
 #[test]
-fn a_divergent_leader_transfers_leadership_and_is_removed() {
+fn a_divergent_replica_goes_on_voting_if_another_one_fails_during_its_snapshot() {
+    let mut cluster = cluster(3);
+    corrupt(&cluster, 2, "a", b"2");
+    cluster.delays_snapshots = true;
+    cluster.tick(20);
+    assert_eq!(cluster.delayed_snapshots(), 1);
+    cluster.isolate(3);
+    cluster.tick(30);
+    cluster.put(1, "b", "2").expect("stores 1 and 2 are a majority");
+}
+
+/// Checks that all three replicas are members, have the same data, and need no more snapshots.
+fn assert_whole(cluster: &mut TestCluster) {
+    let leader = cluster.leader().expect("there is a majority");
+    cluster.sent.clear();
+    cluster.put(leader, "last", "1").expect("it leads");
+    cluster.tick(200);
+    assert_eq!(members(cluster, leader), [1, 2, 3]);
+    assert_eq!(cluster.stored_value(1, "a").as_deref(), Some("1"));
+    assert_eq!([cluster.data(2), cluster.data(3)], [cluster.data(1), cluster.data(1)]);
+    assert!(!cluster.sent.iter().any(kiva_testkit::stepped::is_snapshot));
+}
+
+#[test]
+fn a_divergent_leader_transfers_leadership_and_is_replaced() {
     let mut cluster = cluster(3);
     corrupt(&cluster, 1, "b", b"never written");
     cluster.tick(100);
-    let leader = cluster.leader().expect("the others are enough");
-    assert_ne!(leader, 1);
-    assert_eq!(members(&cluster, leader), [2, 3]);
-    assert_eq!(cluster.stored_value(leader, "b"), None);
+    assert_ne!(cluster.leader(), Some(1));
+    assert_whole(&mut cluster);
+    assert_eq!(cluster.stored_value(1, "b"), None);
 }
 
 #[test]
@@ -129,68 +145,15 @@ fn damage_log(cluster: &mut TestCluster, number: u64) {
 }
 
 #[test]
-fn a_replica_that_has_lost_an_entry_it_needs_is_removed() {
-    let mut cluster = cluster(3);
-    damage_log(&mut cluster, 2);
-    cluster.tick(60);
-    assert_eq!(members(&cluster, 1), [1, 3]);
-    assert_eq!(cluster.stored_value(2, "a"), None, "what it had is cleared away");
-}
-
-#[test]
-fn a_leader_that_has_lost_an_entry_transfers_leadership_and_is_removed() {
-    let mut cluster = cluster(3);
-    damage_log(&mut cluster, 1);
-    // The store has all entries, so it can be elected, but it cannot apply them.
-    cluster.tick(200);
-    let leader = cluster.leader().expect("the others are enough");
-    assert_ne!(leader, 1);
-    assert_eq!(members(&cluster, leader), [2, 3]);
-}
-
-/// Creates one region that hibernates, on stores of which some then lose a key.
-fn with_lost_key(stores: u64, damaged: &[u64]) -> TestCluster {
-    let mut cluster = TestCluster::led_with(Options::new(7), stores);
-    cluster.put(1, "a", "1").expect("it leads");
-    cluster.tick(Options::new(7).hibernate_ticks as u32 + 50);
-    for number in damaged {
-        cluster.stores[number].engine.set_lost(&[KeyRange::prefix("a")]);
-    }
-    cluster
-}
-
-#[test]
-fn a_damaged_leader_gives_up_its_lead_at_once_and_is_removed() {
-    let mut cluster = with_lost_key(3, &[1]);
-    assert_eq!(cluster.stores[&1].opened.router.damaged_regions().len(), 1);
-    cluster.tick(3);
-    let leader = cluster.leader().filter(|leader| *leader != 1).expect("another one leads");
-    // As the scheduler asks at once, if it prefers that store.
-    assert!(cluster.admin(AdminCommand::TransferLeader(peer(1))).is_err());
-    cluster.tick(60);
-    assert_eq!(members(&cluster, leader), [2, 3]);
-    assert_eq!(cluster.stores[&1].opened.router.damaged_regions(), []);
-}
-
-#[test]
-fn of_two_damaged_replicas_the_second_waits_for_the_successor_of_the_first() {
-    let mut cluster = with_lost_key(3, &[2, 3]);
-    cluster.tick(200);
-    assert_eq!(members(&cluster, 1).len(), 2);
-    // Without a successor it goes too, which makes room for one.
-    cluster.tick(LAST_FOLLOWER_ELECTION_TIMEOUTS * Options::new(7).election_ticks);
-    assert_eq!(members(&cluster, 1), [1]);
-}
-
-#[test]
-fn without_a_whole_replica_none_is_removed_and_the_region_serves() {
-    for stores in [1, 3] {
-        let all = Vec::from_iter(1..=stores);
-        let mut cluster = with_lost_key(stores, &all);
-        cluster.tick(300);
-        let leader = cluster.leader().expect("the lead has come to rest");
-        assert_eq!(members(&cluster, leader), all);
-        cluster.put(leader, "b", "2").expect("it leads");
+fn a_replica_that_has_lost_an_entry_it_needs_is_replaced() {
+    // The first store has all entries, so it can be elected, but it cannot apply them.
+    for damaged in [1, 2] {
+        let mut cluster = cluster(3);
+        damage_log(&mut cluster, damaged);
+        cluster.tick(200);
+        assert_ne!(cluster.leader(), Some(damaged));
+        assert_whole(&mut cluster);
+        assert_eq!(cluster.stored_value(damaged, "b").as_deref(), Some("needle"));
     }
 }
 

@@ -12,6 +12,7 @@ mod merges;
 mod message_count;
 mod peers;
 mod region_size;
+mod repair;
 mod snapshots;
 mod splits;
 mod stale_read;

@@ -30,6 +30,7 @@ mod disk_faults;
 mod engine;
 mod etcd_member;
 mod facts;
+mod file_faults;
 mod final_state;
 mod handle;
 mod invariants;
@@ -173,8 +174,6 @@ impl SimCluster {
         let handle = ClusterHandle::new();
         // Without a spare store a peer that has lost its log goes before its successor comes.
         let keeps_voters = config.scheduler_places && !config.has_administrator;
-        // So does a damaged one, but only one at a time.
-        let voters_min = REPLICAS - usize::from(config.damages_files());
         let recorder = config.commit_log.clone().map(|log| CommitRecorder::new(log, config.api));
         Self {
             rng: sim.rng.stream("world"),
@@ -186,7 +185,10 @@ impl SimCluster {
             scheduler: SimScheduler::start(sim, &config, handle.clone()),
             members: None,
             gc_port: None,
-            placement: RandomPlacement::new(if keeps_voters { voters_min } else { 0 }),
+            placement: RandomPlacement::new(
+                if keeps_voters { REPLICAS } else { 0 },
+                config.damages_files(),
+            ),
             handle,
             clock: sim.time.clock(),
             have_faults_ended: false,
@@ -414,6 +416,7 @@ impl SimCluster {
             }
             SimStep::Maintenance(position) => {
                 self.damage_files(position, sim);
+                self.fail_reads(sim);
                 let machine = &mut self.machines[position];
                 let next = machine.next_maintenance(now);
                 let local = machine.clock.now();
@@ -571,6 +574,9 @@ impl SimCluster {
         self.config.has_slow_tasks = false;
 
         self.recover_scheduler(sim);
+        if self.config.scheduler_places {
+            self.scheduler.expect_operators(now);
+        }
         self.rpc_net.heal();
         self.raft_net.heal();
         self.snapshot_net.heal();

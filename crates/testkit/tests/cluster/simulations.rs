@@ -450,21 +450,23 @@ fn the_guarantees_hold_on_the_lsm_tree() {
     assert_eq!(pass(1).1, hashes[1], "not deterministic");
 }
 
-/// No client gets a wrong answer, and in the end every region has three whole replicas.
+/// No client gets a wrong answer, and in the end every replica is whole.
 #[test]
 fn flipped_bits_in_tables_and_blob_files_heal() {
-    use WorkloadKind::{Append, Commits, Placement};
+    use WorkloadKind::{Commits, Merges, Placement};
     let pass = |seed: u64| {
-        let kind = [Placement, Commits, Append][seed as usize % 3];
-        let run = simulate(seed, kind, FAULT_TIME, &EventTrace::disabled(), |config| {
+        let kind = [Placement, Commits, Merges][seed as usize % 3];
+        pass_with([seed], kind, FAULT_TIME, |config| {
             config.stores = [3, 5][seed as usize % 2];
-            config.scheduler_places = true;
+            config.flips_bits = true;
             config.use_tree(seed);
-        });
-        run.unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name()))
+        })
     };
-    let runs = Vec::from_iter((0..(seeds() / 5).max(6)).map(pass));
-    assert!(fault_count(&runs, "damaged files") > runs.len() as u64);
+    let runs = Vec::from_iter((0..(seeds() / 5).max(6)).flat_map(pass));
+    for name in ["damaged files", "patches"] {
+        assert!(fault_count(&runs, name) > runs.len() as u64, "too few {name}");
+    }
+    assert!(runs.len() < 20 || fault_count(&runs, "times with three damaged stores") > 0);
 }
 
 #[test]

@@ -124,6 +124,8 @@ fn every_seeded_bug_of_stores_is_found() {
         StoreFlaw::DeadStoreIgnored,
         StoreFlaw::SplitReportedLate,
         StoreFlaw::LeaderMemoryLost,
+        // `swarm` finds it too, but only on the tree.
+        StoreFlaw::PatchWithoutReplay,
     ];
     let flaws = StoreFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     find_bugs(&Vec::from_iter(flaws), |flaw, seed| (workload_kind(flaw, seed), 20));

@@ -193,7 +193,8 @@ impl Replay<'_> {
             is_whole?;
         }
         let Some(commit_ts) = commit_ts else { return Ok(()) };
-        // A transaction that is torn at a mere lock lacks no data, but has lost its hold on that key.
+        // A transaction that is torn at a mere lock lacks no data, but has lost its hold on that
+        // key.
         let has_lost_lock = |key: &Key| {
             self.flashbacks.iter().any(|it| (txn.begin..last_applied).contains(&it.prepared))
                 && txn.steps.iter().any(|(it, step, _)| it == key && !matches!(step, Step::Read(_)))

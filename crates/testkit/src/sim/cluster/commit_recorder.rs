@@ -5,7 +5,7 @@
 //! proposed only when some replica has applied this one. The exception are the pessimistic locks
 //! that a leader moves from its memory to the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kiva_base::error::LockKind;
@@ -25,14 +25,15 @@ use crate::check::commit_log::{Change, CommitLog};
 pub(super) struct CommitRecorder {
     log: CommitLog,
     keys: BTreeMap<Key, EncodedKey>,
-    recorded: BTreeSet<(RegionId, Index)>,
+    /// Applied entries, each with the keys that no replica could read so far.
+    unrecorded: BTreeMap<(RegionId, Index), Vec<Key>>,
 }
 
 impl CommitRecorder {
     pub(super) fn new(log: CommitLog, api: ApiVersion) -> Self {
         let stored = |key: &Key| EncodedKey(keys::stored(api, KeyMode::Txn, key));
         let keys = log.keys().keys().map(|key| (key.clone(), stored(key))).collect();
-        Self { keys, log, recorded: BTreeSet::new() }
+        Self { keys, log, unrecorded: BTreeMap::new() }
     }
 
     /// Returns the keys that some stores may have destroyed, and others not.
@@ -49,15 +50,17 @@ impl CommitRecorder {
     ) {
         let Payload::Command(bytes) = &entry.payload else { return };
         let Ok(LogCommand::Write { batches, .. }) = LogCommand::decode(bytes) else { return };
-        if self.recorded.contains(&(region, entry.index)) {
+        let earlier = self.unrecorded.get(&(region, entry.index));
+        if earlier.is_some_and(Vec::is_empty) {
             return;
         }
         let ops = Vec::from_iter(batches.into_iter().flat_map(ops_of).flatten());
         let reader = MvccReader::new(view);
         // A damaged replica leaves the rest to the next one.
-        if self.keys.iter().all(|(key, stored)| self.record(key, stored, &ops, reader).is_ok()) {
-            self.recorded.insert((region, entry.index));
-        }
+        let due = self.keys.iter().filter(|(key, _)| earlier.is_none_or(|it| it.contains(key)));
+        let failed = due.filter(|(key, stored)| self.record(key, stored, &ops, reader).is_err());
+        let failed = failed.map(|(key, _)| key.clone()).collect();
+        self.unrecorded.insert((region, entry.index), failed);
     }
 
     /// Records the effect of an entry on one key.

@@ -49,6 +49,10 @@ pub struct SimConfig {
     pub applies_separately: bool,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
+    /// True if bits flip in the files of these trees, on all stores.
+    pub flips_bits: bool,
+    /// True if reads of these files fail for a while, on any set of stores.
+    pub fails_reads: bool,
     /// Engines report write pressure for some seconds after each start.
     pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
@@ -154,6 +158,8 @@ impl SimConfig {
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
             tree: None,
+            flips_bits: false,
+            fails_reads: false,
             is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,
@@ -226,10 +232,9 @@ impl SimConfig {
         });
     }
 
-    /// Returns true if bits flip in the tables and blob files of the first store. Only the
-    /// scheduler's own placement replaces a damaged replica.
+    /// Returns true if bits flip in tables and blob files.
     pub(super) fn damages_files(&self) -> bool {
-        self.tree.is_some() && self.scheduler_places && !self.has_administrator
+        self.tree.is_some() && self.flips_bits
     }
 
     /// Makes the stores host the scheduler's members.

@@ -1,4 +1,4 @@
-//! Lost disks, damaged logs and tables, and stores that exclude their replicas for a while.
+//! Lost disks, damaged logs, and stores that exclude their replicas for a while.
 
 use super::SimCluster;
 use super::machine::Machine;
@@ -22,20 +22,6 @@ impl SimCluster {
         self.trace(sim, host, format_args!("store is replaced: {error}"));
         self.lose_disk(host, sim);
         self.inject(&Fault::StartProcess(host), sim);
-    }
-
-    /// Flips a bit in a table or blob file of the first store, every other time.
-    pub(super) fn damage_files(&mut self, position: usize, sim: &SimContext) {
-        if position > 0 || !self.config.damages_files() || self.have_faults_ended {
-            return;
-        }
-        let machine = &mut self.machines[position];
-        let engine = machine.dir.engine.clone();
-        if machine.rng().index(2) == 0 && engine.flip_bit(machine.rng()) {
-            let host = machine.host;
-            self.trace(sim, host, format_args!("a bit flips in a file of the engine"));
-            self.count("damaged files", 1);
-        }
     }
 
     pub(super) fn lose_disk(&mut self, host: Host, sim: &mut SimContext) {

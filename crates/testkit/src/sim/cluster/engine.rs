@@ -3,8 +3,9 @@
 //! The tree has real files, and sizes so small that a run has several levels and blob files.
 
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -19,11 +20,45 @@ use crate::sim::SimRng;
 /// Bytes of the index, filter and footer of a table, which here has only a few entries.
 const TABLE_OVERHEAD_BYTES: u64 = 160;
 
+/// Error number of a device that fails.
+const EIO: i32 = 5;
+
 /// Handle to an engine.
 #[derive(Clone)]
 pub(super) enum SimEngine {
     Memory(MemoryEngine),
-    Tree(Arc<TreeEngine>, Options),
+    Tree(Arc<TreeEngine>, Arc<TreeDisk>),
+}
+
+/// Options of a tree, and the faults of its disk.
+pub(super) struct TreeDisk {
+    options: Options,
+    /// Number of the next reads that fail.
+    failing_reads: AtomicU64,
+    has_failed_reads: AtomicBool,
+    /// False if no bit has flipped since all files were last found intact.
+    may_be_damaged: AtomicBool,
+}
+
+/// Bit in a file of a tree.
+pub(super) struct FileBit(PathBuf, usize);
+
+impl FileBit {
+    pub(super) fn flip(&self) {
+        let Self(path, position) = self;
+        let mut bytes = fs::read(path).expect("reads a file of the engine");
+        bytes[position / 8] ^= 1 << (position % 8);
+        fs::write(path, bytes).expect("writes a file of the engine");
+    }
+}
+
+impl TreeDisk {
+    fn read(&self) -> io::Result<()> {
+        let Some(left) = self.failing_reads.load(Relaxed).checked_sub(1) else { return Ok(()) };
+        self.failing_reads.store(left, Relaxed);
+        self.has_failed_reads.store(true, Relaxed);
+        Err(io::Error::from_raw_os_error(EIO))
+    }
 }
 
 impl SimEngine {
@@ -39,19 +74,28 @@ impl SimEngine {
 
     /// Opens a tree in a new directory, which may start as a copy.
     fn open_tree(original: Option<&Path>, options: Options) -> Self {
-        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let directory = directory.expect("makes a directory");
+        let directory = new_directory(original);
         let path = directory.path().to_owned();
-        original.inspect(|it| copy_files(it, &path).expect("copies the engine"));
         // The hook lives as long as any reader of the files.
         let hook = move |_, _: &Path| {
             let _kept = &directory;
             Ok(())
         };
-        let hooked = Options { io_hook: Some(Arc::new(hook)), ..options.clone() };
+        let disk = Arc::new(TreeDisk {
+            options: options.clone(),
+            failing_reads: 0.into(),
+            has_failed_reads: false.into(),
+            may_be_damaged: original.is_some().into(),
+        });
+        let reader = disk.clone();
+        let hooked = Options {
+            io_hook: Some(Arc::new(hook)),
+            read_hook: Some(Arc::new(move || reader.read())),
+            ..options
+        };
         let tree = TreeEngine::open_stepped(&path, hooked).expect("the engine opens");
         tree.upgrade_format().expect("the engine upgrades");
-        Self::Tree(Arc::new(tree), options)
+        Self::Tree(Arc::new(tree), disk)
     }
 
     pub(super) fn port(&self) -> Arc<dyn Engine> {
@@ -73,9 +117,9 @@ impl SimEngine {
     pub(super) fn crash(&self, survivors: impl FnOnce(usize) -> usize) -> Self {
         match self {
             Self::Memory(engine) => Self::Memory(engine.crash(survivors(engine.unsynced()))),
-            Self::Tree(engine, options) => {
+            Self::Tree(engine, disk) => {
                 engine.abort();
-                Self::open_tree(Some(engine.path()), options.clone())
+                Self::open_tree(Some(engine.path()), disk.options.clone())
             }
         }
     }
@@ -95,18 +139,48 @@ impl SimEngine {
             _ => engine.reclaim_space().map(drop),
         };
         // Such a request fails, and the engine goes on.
-        done.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })
+        done.or_else(|error| if error.is_unreadable() { Ok(()) } else { Err(error) })
     }
 
-    /// Flips a bit in a file with data of clients. Returns false if there is none.
-    pub(super) fn flip_bit(&self, rng: &mut SimRng) -> bool {
-        let files = self.tree().map(|tree| tree.client_files()).unwrap_or_default();
-        let Some(path) = rng.choose(&files) else { return false };
-        let mut bytes = fs::read(path).expect("reads a file of the engine");
-        let position = rng.index(bytes.len());
-        bytes[position] ^= 1 << rng.index(8);
-        fs::write(path, bytes).expect("writes a file of the engine");
-        true
+    /// Draws a bit to flip, in a file with data of clients.
+    pub(super) fn draw_bit(&self, rng: &mut SimRng) -> Option<FileBit> {
+        let Self::Tree(tree, disk) = self else { return None };
+        let path = rng.choose(&tree.client_files())?.clone();
+        let size = path.metadata().expect("finds a file of the engine").len();
+        disk.may_be_damaged.store(true, Relaxed);
+        Some(FileBit(path, rng.index(8 * size as usize)))
+    }
+
+    /// Returns the ranges that are lost or about to be, without letting the engine know.
+    pub(super) fn unreadable_ranges(&self) -> Vec<LostRange> {
+        let Self::Tree(tree, disk) = self else { return Vec::new() };
+        if !disk.may_be_damaged.load(Relaxed) {
+            return Vec::new();
+        }
+        let directory = new_directory(Some(tree.path()));
+        let copy = TreeEngine::open_for_salvage(directory.path(), disk.options.clone())
+            .expect("the engine opens");
+        let lost = copy.verify(&mut |_| ()).expect("reads the files");
+        disk.may_be_damaged.store(!lost.is_empty() || copy.stats().damaged_files > 0, Relaxed);
+        lost
+    }
+
+    /// Lets this many reads of files fail. Returns the number that were still to fail.
+    pub(super) fn fail_reads(&self, count: u64) -> u64 {
+        let Self::Tree(_, disk) = self else { return 0 };
+        disk.failing_reads.swap(count, Relaxed)
+    }
+
+    pub(super) fn has_failed_reads(&self) -> bool {
+        matches!(self, Self::Tree(_, disk) if disk.has_failed_reads.load(Relaxed))
+    }
+
+    /// Runs a check, whose reads do not fail in this way.
+    pub(super) fn inspect<T>(&self, check: impl FnOnce() -> T) -> T {
+        let failing = self.fail_reads(0);
+        let result = check();
+        self.fail_reads(failing);
+        result
     }
 
     /// Reads all files. Returns true if no key of these ranges is lost, or about to be.
@@ -118,14 +192,14 @@ impl SimEngine {
 
     /// Checks that an idle tree ends within 1.5 times the size that a full compaction leaves.
     pub(super) fn check_space(&self) -> Result<(), String> {
-        let Self::Tree(tree, options) = self else { return Ok(()) };
+        let Self::Tree(tree, disk) = self else { return Ok(()) };
         tree.settle().map_err(|error| format!("cannot settle: {error}"))?;
         let stats = tree.stats();
         let idle = stats.file_bytes;
         let tables: u64 = stats.levels.iter().map(|level| level.tables).sum();
         tree.compact().map_err(|error| format!("cannot compact: {error}"))?;
         let live = tree.stats().file_bytes;
-        if idle > (live + tables * TABLE_OVERHEAD_BYTES) * 3 / 2 + options.memtable_bytes {
+        if idle > (live + tables * TABLE_OVERHEAD_BYTES) * 3 / 2 + disk.options.memtable_bytes {
             return Err(format!("keeps {idle} bytes for {live} of live data: {stats:?}"));
         }
         Ok(())
@@ -177,6 +251,13 @@ impl Deref for SimEngine {
             Self::Tree(engine, _) => &**engine,
         }
     }
+}
+
+fn new_directory(original: Option<&Path>) -> tempfile::TempDir {
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let directory = directory.expect("makes a directory");
+    original.inspect(|it| copy_files(it, directory.path()).expect("copies the engine"));
+    directory
 }
 
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {

@@ -15,10 +15,13 @@ impl SimCluster {
     /// Checks that every key is in some directory. A store that runs on an older copy cannot know
     /// that the later one still exists.
     pub(super) fn check_last_copy(&mut self) {
+        self.check_good_copies();
         let directories = self.machines.iter().flat_map(|machine| {
             machine.shelved.iter().filter(|it| it.id != machine.dir.id).chain([&machine.dir])
         });
-        let records = directories.flat_map(|it| load_regions(&*it.engine.snapshot())).flatten();
+        let records = directories
+            .flat_map(|it| it.engine.inspect(|| load_regions(&*it.engine.snapshot())))
+            .flatten();
         let ranges = Vec::from_iter(records.map(|(record, _)| record.region.range));
         // A gap would begin at the first key, or at the end of a range.
         let first = KeyRange::ALL.start().clone();

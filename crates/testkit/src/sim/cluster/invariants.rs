@@ -17,7 +17,7 @@
 //! | at most one leaseholder per key | after every iteration |
 //! | stale reads are equal on all replicas and final | when the safe ts advances, at the end |
 //! | regions cover all keys in every version, without gap or overlap | when a region changes |
-//! | the last copy of a key is never deleted | after a deletion, when a store starts |
+//! | the last good copy of a key is never deleted | after a deletion, when a store starts |
 //! | no data of removed peers remains | after it was deleted, at the end |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -366,6 +366,7 @@ impl InvariantChecker {
             let outcome = self.key_coverage.add(stored.iter().map(|(record, _)| &record.region));
             outcome.unwrap_or_else(|violation| self.fail(violation));
         }
+        let destroyed = self.destroyed_keys();
         let all = meta::load_apply_states(&*view).unwrap_or_default();
         for (record, state) in apply.states() {
             let region = record.region.id;
@@ -390,7 +391,7 @@ impl InvariantChecker {
             // The target of a merge may already own the keys of the source.
             if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL)
                 // A damaged replica has to be whole only in the end.
-                && let Ok(data) = self.data_hash(&*view, &record.region.range, &self.destroyed_keys())
+                && let Ok(data) = self.data_hash(&*view, &record.region.range, &destroyed)
             {
                 self.compare(store, region, state.applied.index, data);
             }

@@ -230,6 +230,7 @@ impl Machine {
 
     /// Cancels injected crashes.
     pub(super) fn clear_faults(&mut self) {
+        self.dir.engine.fail_reads(0);
         self.planned_crash = None;
         self.restart_at = None;
         self.dir.log_disk.crash_after(u64::from(u32::MAX));
@@ -248,7 +249,7 @@ impl Machine {
 
     /// Returns true when the process may end with an error and has to be restarted.
     pub(super) fn may_fail(&self) -> bool {
-        self.is_crashed() || self.has_damaged_snapshot
+        self.is_crashed() || self.has_damaged_snapshot || self.dir.engine.has_failed_reads()
     }
 
     pub(super) fn apply_crash(&mut self) {

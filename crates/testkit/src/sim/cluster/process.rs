@@ -345,6 +345,12 @@ impl StoreProcess {
                     self.counted.push("log fetches");
                     "starts fetching entries"
                 }
+                BackgroundTask::ReadPatch(..) => "starts reading a patch",
+                BackgroundTask::RaiseGcWatermark(..) => {
+                    self.counted.push("patches");
+                    "receives a patch"
+                }
+                BackgroundTask::ClearUnownedDamage => "finds damage",
                 BackgroundTask::Scan(_) => "starts scanning data",
                 BackgroundTask::Notify { flush_first: true, .. } => "starts flushing for a merge",
                 BackgroundTask::Notify { .. } => "starts a notification",
@@ -411,14 +417,14 @@ impl StoreProcess {
             }
         }
         let applied = self.apply.handle(batch).map_err(|error| error.to_string())?;
-        check.on_applied(store, &regions, &*self.engine, &self.apply);
+        self.engine.inspect(|| check.on_applied(store, &regions, &*self.engine, &self.apply));
         if let Some(recorder) = &mut check.recorder {
             // A peer applies nothing after its own removal.
             let is_member = |id| self.apply.states().any(|(record, _)| record.region.id == id);
             let view = self.engine.snapshot();
             for (region, entries) in unrecorded.iter().filter(|(region, _)| is_member(*region)) {
                 for entry in entries {
-                    recorder.on_applied(*region, entry, &*view);
+                    self.engine.inspect(|| recorder.on_applied(*region, entry, &*view));
                 }
             }
         }
@@ -460,7 +466,7 @@ impl StoreProcess {
         };
         let done = task.run(&*self.engine).map_err(|error| error.to_string())?;
         if let Some((recorder, (region, entry))) = check.recorder.as_mut().zip(ingested) {
-            recorder.on_applied(region, &entry, &*self.engine.snapshot());
+            self.engine.inspect(|| recorder.on_applied(region, &entry, &*self.engine.snapshot()));
         }
         // A read would show this only in the moment before the store hears of the safe point.
         if self.router.gc_watermark().get() < collected_below {
@@ -468,7 +474,7 @@ impl StoreProcess {
             check.fail(format!("store {store} serves reads below the GC watermark of a snapshot"));
         }
         if let ApplyResult::PeerDestroyed { .. } = done {
-            check.on_cleared(self.router.store(), &*self.engine);
+            self.engine.inspect(|| check.on_cleared(self.router.store(), &*self.engine));
         }
         self.events.push(match done {
             ApplyResult::SnapshotInstalled { .. } => "installed a snapshot",

@@ -29,6 +29,8 @@ pub(super) struct RandomPlacement {
     goals: BTreeMap<RegionId, RegionGoals>,
     /// Number of voters below which no region may shrink.
     voters_min: usize,
+    /// True if every change must leave two voters with data, because one may be damaged.
+    keeps_two_copies: bool,
     /// Regions that were merged into others.
     merged: BTreeSet<RegionId>,
 }
@@ -58,8 +60,8 @@ pub(super) enum PlacementGoal {
 }
 
 impl RandomPlacement {
-    pub(super) fn new(voters_min: usize) -> Self {
-        Self { voters_min, ..Self::default() }
+    pub(super) fn new(voters_min: usize, keeps_two_copies: bool) -> Self {
+        Self { voters_min, keeps_two_copies, ..Self::default() }
     }
 
     pub(super) fn has_goals(&self) -> bool {
@@ -365,8 +367,23 @@ impl RandomPlacement {
                     PeerChange::Add(peer) => known.pending.iter().any(|it| it.id == peer.id),
                     PeerChange::Remove(_) => false,
                 });
+                let is_copy = |peer: &&Peer| {
+                    let changes_it =
+                        |(PeerChange::Add(it) | PeerChange::Remove(it)): &PeerChange| {
+                            it.id == peer.id
+                        };
+                    peer.role == PeerRole::Voter
+                        && known.pending.iter().all(|it| it.id != peer.id)
+                        && !changes.iter().any(changes_it)
+                };
+                let is_risky =
+                    self.keeps_two_copies && record.region.peers.iter().filter(is_copy).count() < 2;
                 let changes = changes.clone();
-                (!is_pending).then_some(PlacementCommand::ChangePeers { region, epoch, changes })
+                (!is_pending && !is_risky).then_some(PlacementCommand::ChangePeers {
+                    region,
+                    epoch,
+                    changes,
+                })
             }
             PlacementGoal::TransferLeader(to) => {
                 Some(PlacementCommand::TransferLeader { region, to: *to })

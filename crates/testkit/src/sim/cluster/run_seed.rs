@@ -378,6 +378,7 @@ pub fn simulate_clients(
             config.enable_splits(&sim.rng);
             config.stores = 5;
             config.scheduler_places = true;
+            config.flips_bits = true;
         }
         if kind == WorkloadKind::Operations {
             config.add_administrator(&sim.rng, is_calm(seed));

@@ -273,6 +273,11 @@ impl SimScheduler {
         now < self.operators_seen.get().1
     }
 
+    /// Gives the scheduler time to act, as after an operator: faults may have kept it from any.
+    pub(super) fn expect_operators(&self, now: Moment) {
+        self.operators_seen.set((self.operators_seen.get().0, now + AT_REST_AFTER));
+    }
+
     pub(super) fn regions(&self) -> Vec<Arc<RegionHeartbeat>> {
         self.leader.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default()
     }

@@ -59,6 +59,8 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         WrongClocks => &["clock jumps"],
         DiskFaults => &["slow disks", "stalled disks", "failed syncs", "full disks"],
         SlowThreads => &["stalled tasks", "delayed requests"],
+        DamagedFiles => &["damaged files"],
+        ReadErrors => &["periods of read errors"],
         _ => &[],
     };
     events.iter().any(|event| run.faults.contains_key(event))
@@ -118,6 +120,8 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.disconnects = with(Disconnects, [1, 10, 30][rng.index(3)]);
     config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
     config.task_stalls = with(SlowThreads, 2);
+    config.flips_bits = features.has(DamagedFiles);
+    config.fails_reads = features.has(ReadErrors);
     config.has_slow_tasks = features.has(SlowThreads);
     config.recent_commits_size_max = [1_000, 1 << 20, 1 << 20][rng.index(3)];
 }

@@ -112,6 +112,10 @@ pub enum SwarmFeature {
     DiskFaults,
     /// Requests and background tasks that are not scheduled for seconds.
     SlowThreads,
+    /// Flipped bits in the files of all stores, on the tree.
+    DamagedFiles,
+    /// Reads of these files that fail for a while, on any set of stores.
+    ReadErrors,
 }
 
 /// Features of one run.

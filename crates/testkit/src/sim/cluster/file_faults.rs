@@ -1,0 +1,104 @@
+//! Flipped bits and failed reads in the files of the engines.
+//!
+//! Any store may be damaged at any time, but a flip is taken back if another store has lost the
+//! same keys. So each key keeps a good copy, unless a step of Kiva takes it.
+
+use kiva_base::{KeyRange, RangeSet, Timestamp};
+use kiva_engine::Cf;
+use kiva_raftstore::meta::load_regions;
+use kiva_raftstore::repair::widen;
+
+use super::SimCluster;
+use super::machine::Machine;
+use crate::sim::SimContext;
+
+/// Data of one store.
+struct StoredCopy {
+    regions: RangeSet,
+    /// Parts of them that cannot be read, whether or not the store knows that.
+    lost: Vec<(Cf, KeyRange)>,
+}
+
+impl StoredCopy {
+    fn of(machine: &Machine) -> Self {
+        let engine = &machine.dir.engine;
+        let records = engine.inspect(|| load_regions(&*engine.snapshot())).expect("is intact");
+        let regions = RangeSet::from_iter(records.into_iter().map(|(it, _)| it.region.range));
+        let mut lost = Vec::new();
+        for it in engine.unreadable_ranges() {
+            let whole_keys = regions.within(&widen(it.cf, &it.range, Timestamp::MAX));
+            lost.extend(whole_keys.ranges().iter().map(|range| (it.cf, range.clone())));
+        }
+        Self { regions, lost }
+    }
+
+    fn lost_in(&self, cf: Cf) -> RangeSet {
+        self.lost.iter().filter(|(it, _)| *it == cf).map(|(_, range)| range.clone()).collect()
+    }
+}
+
+impl SimCluster {
+    /// Flips a bit in a table or blob file of a store, every other time.
+    pub(super) fn damage_files(&mut self, position: usize, sim: &SimContext) {
+        if !self.config.damages_files() || self.have_faults_ended || self.rng.index(2) == 0 {
+            return;
+        }
+        let Some(bit) = self.machines[position].dir.engine.draw_bit(&mut self.rng) else { return };
+        bit.flip();
+        let mut others = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
+        let has_copies = without_copy(&others).is_none();
+        let own = others.remove(position);
+        let is_lost_twice = |(cf, range): &(Cf, KeyRange)| {
+            others.iter().any(|it| !it.lost_in(*cf).within(range).is_empty())
+        };
+        if !has_copies || own.lost.iter().any(is_lost_twice) {
+            return bit.flip();
+        }
+        self.trace(
+            sim,
+            self.machines[position].host,
+            format_args!("a bit flips in a file of the engine"),
+        );
+        self.count("damaged files", 1);
+        let damaged = others.iter().chain([&own]).filter(|it| !it.lost.is_empty()).count();
+        self.count("times with three damaged stores", u64::from(damaged >= 3));
+    }
+
+    /// Lets the next reads of some stores fail, or ends that.
+    pub(super) fn fail_reads(&mut self, sim: &SimContext) {
+        if !self.config.fails_reads || self.config.tree.is_none() || self.have_faults_ended {
+            return;
+        }
+        let count = match self.rng.index(8) {
+            0 => 1 << self.rng.index(9),
+            1 | 2 => 0,
+            _ => return,
+        };
+        for machine in &self.machines {
+            if self.rng.index(3) > 0 {
+                machine.dir.engine.fail_reads(count);
+                self.trace(sim, machine.host, format_args!("the next {count} reads fail"));
+            }
+        }
+        self.count("periods of read errors", u64::from(count > 0));
+    }
+
+    /// Checks that every key can still be read on some store.
+    pub(super) fn check_good_copies(&mut self) {
+        if self.config.damages_files()
+            && let Some((cf, keys)) =
+                without_copy(&Vec::from_iter(self.machines.iter().map(StoredCopy::of)))
+        {
+            self.invariants.fail(format!("the last good copy of {keys:?} in {cf:?} is gone"));
+        }
+    }
+}
+
+fn without_copy(copies: &[StoredCopy]) -> Option<(Cf, KeyRange)> {
+    Cf::OF_CLIENTS.into_iter().find_map(|cf| {
+        let lost = copies.iter().fold(RangeSet::default(), |all, it| all.union(&it.lost_in(cf)));
+        let rest =
+            copies.iter().fold(lost, |rest, it| rest.without(&it.regions.without(&it.lost_in(cf))));
+        Some((cf, rest.ranges().first()?.clone()))
+    })
+}
