@@ -108,7 +108,7 @@ pub struct EtcdMember {
     pub(crate) leases: Mutex<LeaseTable>,
     pub(crate) tokens: TokenUse,
     /// Users and roles, with the batch that has written them.
-    auth: RwLock<(u64, Arc<AuthState>)>,
+    auth: RwLock<Option<(u64, Arc<AuthState>)>>,
     counts: Arc<CountIndex>,
     /// True after the first linearizable read since the start.
     has_caught_up: AtomicBool,
@@ -128,13 +128,16 @@ impl EtcdMember {
         router: Router,
         clock: Arc<dyn Clock>,
         options: Options,
-    ) -> EtcdResult<Arc<Self>> {
-        let view = MvccView::open(router.engine().snapshot())?;
-        Ok(Arc::new(Self {
+    ) -> Arc<Self> {
+        // A damaged member has to run for its repair, after which it catches up as after a
+        // snapshot.
+        let view = MvccView::open(router.engine().snapshot());
+        let state = view.map_or_else(|_| crate::records::initial_state(), |view| view.state);
+        Arc::new(Self {
             cluster,
             router,
             clock,
-            hub: Arc::new(WatchHub::new(&view.state, options.ring_size, options.flaws)),
+            hub: Arc::new(WatchHub::new(&state, options.ring_size, options.flaws)),
             counts: Arc::new(CountIndex::new(options.count_block_keys, COUNT_INDEX_SIZE_MAX)),
             options,
             local: CommandQueue::default(),
@@ -142,13 +145,13 @@ impl EtcdMember {
             remote_renewals: CommandQueue::default(),
             leases: Mutex::default(),
             tokens: TokenUse::default(),
-            auth: RwLock::new((view.state.auth_sequence, Arc::new(view.auth()?))),
+            auth: RwLock::default(),
             has_caught_up: AtomicBool::new(false),
             acknowledged: AtomicU64::new(0),
             free_bytes: AtomicU64::new(u64::MAX),
             allows_large_values: AtomicBool::new(false),
             failed_commands: AtomicU64::new(0),
-        }))
+        })
     }
 
     /// Returns the receiver of applied batches.
@@ -289,12 +292,13 @@ impl EtcdMember {
 
     /// Returns the users and roles of a view.
     pub fn auth(&self, view: &MvccView) -> EtcdResult<Arc<AuthState>> {
-        let (sequence, cached) = self.auth.read().ignore_poison().clone();
-        if sequence == view.state.auth_sequence {
+        if let Some((sequence, cached)) = self.auth.read().ignore_poison().clone()
+            && sequence == view.state.auth_sequence
+        {
             return Ok(cached);
         }
         let auth = Arc::new(view.auth()?);
-        *self.auth.write().ignore_poison() = (view.state.auth_sequence, auth.clone());
+        *self.auth.write().ignore_poison() = Some((view.state.auth_sequence, auth.clone()));
         Ok(auth)
     }
 

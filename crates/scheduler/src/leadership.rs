@@ -87,7 +87,16 @@ impl LeaderLoop {
             }
             was_member |= is_member;
             if let Some(replica) = LeaderReplica::if_leader(&self.router, &self.clock) {
-                self.lead(replica, observer).await?;
+                match self.lead(replica, observer).await {
+                    Err(SchedulerOpenError::Engine(error))
+                        if error.is_unreadable() && self.router.is_repairable(REGION) =>
+                    {
+                        warn!(%error, "cannot read the records of the scheduler: resigning");
+                        self.transfer_leadership().await;
+                        self.clock.sleep(MAINTENANCE_INTERVAL).await;
+                    }
+                    led => led?,
+                }
                 reported = None;
             } else {
                 // Reported again with other peers: after a crash the members reappear from the log.

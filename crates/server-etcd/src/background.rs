@@ -10,6 +10,7 @@ use kiva_control::limits::ETCD_LEADERLESS_MAX;
 use kiva_control::member::EtcdUpkeep;
 use kiva_engine::{Cf, Engine, EngineError};
 use kiva_etcd::limits::TICK;
+use kiva_raftstore::meta::raise_cluster_version;
 use kiva_server_rpc::runtime::blocking;
 use kiva_server_transport::replicas::LOG_FOLDER;
 use tokio::time::sleep;
@@ -42,6 +43,11 @@ async fn follow(host: &EtcdHost, group: &EtcdGroup) {
 }
 
 impl EtcdGroup {
+    /// Returns the number of the member's two replicas that have lost keys to a damaged file.
+    pub(crate) fn damaged_replicas(&self) -> usize {
+        self.member.router().damaged_regions().len() + self.place.scheduler.damaged_regions().len()
+    }
+
     /// Frees the disk space of deleted data now, instead of in the course of later writes.
     async fn reclaim_space(&self) -> Result<(), EngineError> {
         let engine = self.engine.clone();
@@ -84,7 +90,7 @@ fn free_bytes_at(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
 }
 
-/// Switches the engine to each new format, and allows large values, at their cluster version.
+/// Saves each cluster version in the engine, which switches its format, and allows large values.
 async fn upgrade_format(group: &EtcdGroup) {
     let mut reached = ClusterVersion::OLDEST;
     while reached < ClusterVersion::CURRENT {
@@ -98,7 +104,7 @@ async fn upgrade_format(group: &EtcdGroup) {
             group.member.allow_large_values();
         }
         let engine = group.engine.clone();
-        if let Err(error) = blocking(move || engine.upgrade_format_for(version)).await {
+        if let Err(error) = blocking(move || raise_cluster_version(&*engine, version)).await {
             tracing::warn!(%error, "etcd's data keeps its old format until the next start");
         }
     }

@@ -17,6 +17,8 @@ use crate::host::{ETCD_VERSION, EtcdHandle, EtcdHost};
 
 type QueryPairs = Query<Vec<(String, String)>>;
 
+const DAMAGED: &str = "a damaged file has cost keys, which no other member has sent yet";
+
 const CHECKS: [(Probe, &str); 4] = [
     (Probe::Readiness, "data_corruption"),
     (Probe::Liveness, "serializable_read"),
@@ -59,6 +61,10 @@ async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
     let Some(group) = host.group.get().filter(|it| is_local || it.member.leader().is_some()) else {
         return Some("RAFT NO LEADER".to_owned());
     };
+    if group.damaged_replicas() > 0 {
+        // Kubernetes restarts a member for the local check, which would repair nothing.
+        return (!is_local).then(|| format!("DAMAGED:{DAMAGED}"));
+    }
     let view =
         if is_local { group.member.local_view() } else { group.member.linearizable_view().await };
     match view {
@@ -98,6 +104,11 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
         let is_ok = name == "serializable_read" || host.awaits_upgrade().is_some();
         return if is_ok { Ok(()) } else { Err(EtcdError::NO_LEADER) };
     };
+    match (name, group.damaged_replicas()) {
+        ("data_corruption", 1..) => return Err(EtcdError::other(DAMAGED)),
+        ("serializable_read", 1..) => return Ok(()),
+        _ => {}
+    }
     let view = group.member.local_view()?;
     match name {
         "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),

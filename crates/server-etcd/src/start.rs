@@ -297,7 +297,7 @@ impl EtcdPlace {
             opened.router.clone(),
             clock.clone(),
             config.member_options(),
-        )?;
+        );
         opened.set_observer(&member.observer());
         // Another cluster id, so that a member of an earlier version refuses these messages instead
         // of taking them for the scheduler's.
@@ -331,6 +331,7 @@ impl EtcdPlace {
             memtable_bytes: ETCD_MEMTABLE_BYTES,
             bytes_per_sync: ETCD_BYTES_PER_SYNC,
             threads: tree::Options::threads_for(cores()),
+            quarantines_damage: true,
             open_files: kiva_server_rpc::resources::engine_open_files(),
             ..Default::default()
         };

@@ -80,6 +80,10 @@ pub const SCHEDULER_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// regions.
 pub const SCHEDULER_MEMTABLE_BYTES: u64 = 8 * 1024 * 1024;
 
+/// Time in which the scrub reads that engine, of some megabytes. It is short, because a member can
+/// repair its settings and the list of members only while it runs: it needs them to start.
+pub const SCHEDULER_SCRUB_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Shortest Raft tick in milliseconds: with a shorter one, a delayed thread looks like a lost
 /// leader.
 pub const TICK_MS_MIN: u32 = 10;

@@ -18,8 +18,9 @@ use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL};
 use kiva_scheduler::machine_monitor::MachineMonitor;
 use kiva_scheduler::node_report::NodeReport;
+use kiva_scheduler::replica::REGION;
 use kiva_scheduler::state::{load_config, load_members, load_version};
-use kiva_scheduler::{Error, RequestError, ScheduleConfig, Scheduler};
+use kiva_scheduler::{Error, RequestError, ScheduleConfig, Scheduler, SchedulerOpenError};
 
 use super::bootstrap::{MemberBootstrap, MemberError};
 use super::groups::MemberGroups;
@@ -153,10 +154,10 @@ impl MemberAgent {
         };
         let Err(end) = select_biased! {
             ended = leading.fuse() => ended,
-            failed = self.place_regions(&watch).fuse() => failed,
-            failed = self.register(&watch).fuse() => failed,
-            failed = self.check_directory(&watch).fuse() => failed,
-            failed = self.report(&watch).fuse() => failed,
+            failed = self.despite_damage(|| self.place_regions(&watch)).fuse() => failed,
+            failed = self.despite_damage(|| self.register(&watch)).fuse() => failed,
+            failed = self.despite_damage(|| self.check_directory(&watch)).fuse() => failed,
+            failed = self.despite_damage(|| self.report(&watch)).fuse() => failed,
             never = self.keep_file_settings(&watch).fuse() => Ok(never),
             never = self.collect_garbage(&watch).fuse() => Ok(never),
         };
@@ -179,6 +180,23 @@ impl MemberAgent {
         self.leader_loop().transfer_leadership().await;
     }
 
+    /// Restarts a task that cannot read the records, as long as another member may repair them.
+    async fn despite_damage<F>(&self, task: impl Fn() -> F) -> Result<Infallible, MemberError>
+    where
+        F: Future<Output = Result<Infallible, MemberError>>,
+    {
+        loop {
+            match task().await {
+                Err(MemberError::Records(SchedulerOpenError::Engine(error)))
+                    if error.is_unreadable() && self.groups.scheduler.is_repairable(REGION) =>
+                {
+                    self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+                }
+                failed => return failed,
+            }
+        }
+    }
+
     fn leader_loop(&self) -> LeaderLoop {
         LeaderLoop::new(self.groups.scheduler.clone(), self.member.clock.clone())
             .with_flaws(self.member.config.flaws)
@@ -190,7 +208,13 @@ impl MemberAgent {
             let term = async {
                 let KnownLeader::Loading(answers) = watch.leader() else { return pending().await };
                 let on_loaded = || watch.set_leader(KnownLeader::Local(answers.clone()));
-                placement::run(&answers, &*self.ports.pool, &*self.member.clock, on_loaded).await
+                let failed =
+                    placement::run(&answers, &*self.ports.pool, &*self.member.clock, on_loaded)
+                        .await;
+                // It has only some of the regions, and has to be opened again.
+                answers.scheduler.close();
+                watch.set_leader(KnownLeader::Unknown);
+                failed
             };
             select_biased! {
                 () = watch.terms.notified().fuse() => {}

@@ -62,8 +62,7 @@ impl TestMember {
         )
         .unwrap();
         let cluster = ClusterId::new(1).unwrap();
-        let member =
-            EtcdMember::open(cluster, opened.router.clone(), clock.clone(), options).unwrap();
+        let member = EtcdMember::open(cluster, opened.router.clone(), clock.clone(), options);
         opened.set_observer(&member.observer());
         let loops = opened.loops.into_iter().map(|core| LoopParts {
             store: core.store,

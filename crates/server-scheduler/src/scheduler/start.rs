@@ -59,7 +59,8 @@ use super::users::MemberUsers;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
-    MEMBER_SEGMENT_BYTES, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES, UPGRADE_DELAY_MS,
+    MEMBER_SEGMENT_BYTES, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
+    SCHEDULER_SCRUB_INTERVAL, UPGRADE_DELAY_MS,
 };
 use crate::service::discovery::DiscoveryService;
 
@@ -434,6 +435,8 @@ fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerSta
         cache_bytes: SCHEDULER_CACHE_BYTES,
         memtable_bytes: SCHEDULER_MEMTABLE_BYTES,
         threads: 1,
+        quarantines_damage: true,
+        scrub_interval: SCHEDULER_SCRUB_INTERVAL,
         ..tree::Options::default()
     };
     Ok(Arc::new(TreeEngine::open(path, options)?))

@@ -32,7 +32,7 @@ impl MemberUsers {
                     self.table.update(policy);
                 }
             }
-            // The member stops for the same error when it leads.
+            // The member resigns for the same error when it leads.
             Err(error) => tracing::debug!(%error, "cannot read users and roles"),
         }
     }

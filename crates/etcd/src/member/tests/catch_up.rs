@@ -19,7 +19,7 @@ fn the_first_serializable_read_of_a_member_needs_a_leader() {
     let mut cluster = TestCluster::with_regions(replicas, 3, &[region]);
     let clock = Arc::new(cluster.clock(1).clone());
     let id = ClusterId::new(1).unwrap();
-    let member = EtcdMember::open(id, cluster.router(1), clock, options()).unwrap();
+    let member = EtcdMember::open(id, cluster.router(1), clock, options());
     assert!(cluster.poll(member.serializable_view()).is_none());
     cluster.tick(100);
     assert!(cluster.run(member.serializable_view()).is_ok());

@@ -77,7 +77,6 @@ impl SimEtcdMember {
     pub(super) fn open(router: Router, clock: Arc<dyn Clock>, options: Options) -> Self {
         let cluster = ClusterId::new(7).expect("not zero");
         let member = EtcdMember::open(cluster, router, clock.clone(), options);
-        let member = member.expect("the memory engine does not fail");
         Self { member, followed: None, clock, streams: Arc::default() }
     }
 
