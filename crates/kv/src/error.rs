@@ -71,6 +71,16 @@ pub enum Failure {
     /// An MVCC record is corrupt.
     #[error(transparent)]
     Txn(#[from] TxnError),
+    /// Keys are lost on all replicas.
+    #[error(
+        "no replica has a good copy of some keys ({cause}): see `kiva ctl region salvage {region}`"
+    )]
+    Lost {
+        /// Id of their region.
+        region: u64,
+        /// Error of this replica.
+        cause: String,
+    },
     /// A raw key or value is corrupt.
     #[error("corrupt raw record: {0}")]
     Raw(#[from] DecodeError),

@@ -38,8 +38,8 @@ use futures_util::future::{BoxFuture, Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::WaitFor;
 use kiva_base::{
-    Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Peer, PeerRole, Region, RegionError,
-    RegionId, Timestamp, codec, error,
+    Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Region, RegionError, RegionId,
+    Timestamp, codec, error,
 };
 use kiva_engine::{WriteBatch, without_disk_reads};
 use kiva_raftstore::load::Access;
@@ -299,21 +299,18 @@ impl Executor {
                 Some(cause) if cause.is_read_failure() && kind != CommandKind::RawScan => {
                     "the disk of this store fails to read"
                 }
-                Some(cause) if cause.is_damage() && self.is_replaceable(region) => {
-                    "this replica has a damaged file, and is being replaced"
+                Some(cause)
+                    if cause.is_damage() && self.cluster_version().allows(Feature::TableStats) =>
+                {
+                    if RegionId::new(region).is_some_and(|id| !self.router().is_repairable(id)) {
+                        return Failure::Lost { region, cause: cause.to_string() }.into();
+                    }
+                    "this replica has a damaged file, and is being repaired"
                 }
                 _ => return error,
             };
             RegionError::ServerIsBusy { reason: reason.into() }.into()
         }
-    }
-
-    /// Returns true if the others take over from a damaged replica of the region.
-    fn is_replaceable(&self, region: u64) -> bool {
-        let delegate = RegionId::new(region).and_then(|id| self.router().read_delegate(id));
-        let can_lead = |it: &Peer| it.role == PeerRole::Voter && it.store != self.router().store();
-        self.cluster_version().allows(Feature::TableStats)
-            && delegate.is_none_or(|it| it.info().region.peers.iter().any(can_lead))
     }
 
     /// Returns the limits of the store, which also count requests and responses in transit.

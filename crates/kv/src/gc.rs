@@ -8,8 +8,8 @@
 //! 2. The store persists its [`GcWatermark`] before it removes any version.
 //! 3. Reads below the watermark fail, because versions may be missing, and so do writes, because
 //!    conflicting versions may be missing. Commits succeed, because their locks exist.
-//! 4. A replica removes delete records only after it has caught up with its group. One that lags may
-//!    still have to apply an import below such a record.
+//! 4. A replica removes delete records only after it has caught up with its group. One that lags
+//!    may still have to apply an import below such a record.
 //!
 //! Garbage never becomes visible again ([`kiva_txn::gc::gc_range`]), so the worker needs no
 //! latches, and leader changes and splits do not matter. It pauses while a snapshot is installed.

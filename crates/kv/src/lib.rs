@@ -76,6 +76,7 @@ pub mod range_journal;
 pub mod raw;
 mod reservations;
 pub mod safe_ts;
+mod salvage;
 mod slow_query_log;
 pub mod split;
 pub mod txn;
@@ -95,6 +96,7 @@ pub use executor::{BlockingPool, Executor, ExecutorPorts, ExecutorStats, InlineP
 pub use flashback::Flashback;
 pub use kiva_api::admission;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
+pub use kiva_txn::salvage::MissingValues;
 pub use metrics::{CommandKind, CommandStage, CommandTotals, KindTotals, RefusalReason};
 pub use options::Options;
 pub use slow_query_log::SlowQuery;

@@ -23,17 +23,3 @@ pub struct CompactedSizes {
     /// Size at the end.
     pub after: u64,
 }
-
-/// Reason why a compaction has not finished. Its earlier steps stay in effect.
-#[derive(Debug, thiserror::Error)]
-pub enum CompactionError {
-    /// The store does not answer.
-    #[error("{0}")]
-    Unanswered(String),
-    /// The store's binary has no manual compaction.
-    #[error("its binary is too old for this command")]
-    Unsupported,
-    /// The store refuses, or has failed.
-    #[error("{0}")]
-    Refused(String),
-}

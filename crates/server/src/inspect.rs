@@ -35,6 +35,9 @@ pub use kiva_raftstore::meta::{ApplyState, RegionRecord, StoreIdent};
 /// Reasons why a directory cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
+    /// A transactional record cannot be read.
+    #[error(transparent)]
+    Record(#[from] kiva_kv::Failure),
     /// The directory belongs to no store.
     #[error("{path} is not the directory of a store: {folder:?} is missing or empty",
         path = path.display())]

@@ -8,4 +8,5 @@ pub mod inspect;
 mod limits;
 pub mod recovery;
 pub mod salvage;
+pub mod store_call;
 pub mod takeover;

@@ -1,7 +1,10 @@
 //! Salvage of a stopped store with damaged or missing files of its engine.
 //!
-//! A region with other replicas gives up nothing: its ranges stay marked as lost, and the replica
-//! is rebuilt after the start. Only a region without another copy becomes readable as it is.
+//! A region with other replicas gives up nothing: its ranges stay marked as lost, and the store
+//! asks the others for them after the start. Only a region without another copy becomes readable as
+//! it is. What all replicas have lost is given up [while they run](RegionDamage).
+
+mod grpc;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,11 +12,12 @@ use std::sync::Arc;
 use kiva_base::{KeyRange, PeerRole, Region, StoreId};
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{Cf, Engine};
-use kiva_kv::GcCompactionFilter;
+use kiva_kv::{ApiVersion, GcCompactionFilter, MissingValues};
 use kiva_raftstore::meta;
 use kiva_raftstore::snapshot::subtract;
 use kiva_server_transport::replicas::ENGINE_FOLDER;
 
+pub use self::grpc::RegionDamage;
 use crate::inspect::{InspectError, existing_folder, open_error};
 use crate::limits::INSPECT_CACHE_BYTES;
 
@@ -21,6 +25,7 @@ use crate::limits::INSPECT_CACHE_BYTES;
 pub struct Salvage {
     engine: TreeEngine,
     store: Option<StoreId>,
+    has_txns: bool,
     regions: Vec<Region>,
 }
 
@@ -35,7 +40,7 @@ pub struct LostKeys {
     pub range: KeyRange,
     /// The damaged file.
     pub path: PathBuf,
-    /// True if another store has the keys.
+    /// True if another store may have the keys.
     pub is_replicated: bool,
 }
 
@@ -53,7 +58,8 @@ impl Salvage {
         let engine = open(ident.map(|it| Arc::new(GcCompactionFilter::new(it.api)) as _))?;
         let regions = meta::load_regions(&*engine.snapshot())?;
         let regions = regions.into_iter().map(|(record, _)| record.region).collect();
-        Ok(Self { engine, store: ident.map(|it| it.store), regions })
+        let has_txns = ident.is_some_and(|it| it.api != ApiVersion::V1Ttl);
+        Ok(Self { engine, has_txns, store: ident.map(|it| it.store), regions })
     }
 
     /// Returns about the bytes that [`Self::verify`] reads.
@@ -90,15 +96,32 @@ impl Salvage {
         self.engine.records_lost_ranges()
     }
 
-    /// Drops the damage, and gives up the lost keys of the regions without another replica.
-    pub fn apply(&self) -> Result<(), InspectError> {
+    /// Drops the damage, and gives up the lost keys of the regions without another replica. Returns
+    /// the number of transactional values that are deleted.
+    pub fn apply(&self, lost: &[LostKeys]) -> Result<u64, InspectError> {
         let replicated = self.regions.iter().filter(|region| self.is_replicated(region));
         let replicated = Vec::from_iter(replicated.map(|region| region.range.clone()));
-        Ok(self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?)
+        self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
+        let is_given_up =
+            |region: &&Region| lost.iter().any(|it| it.region.id == region.id && !it.is_replicated);
+        let mut deleted = 0;
+        for region in self.regions.iter().filter(is_given_up).filter(|_| self.has_txns) {
+            let mut missing = MissingValues::new(&region.range);
+            while let Some(batch) =
+                missing.next_batch(&*self.engine.snapshot()).map_err(kiva_kv::Failure::from)?
+            {
+                self.engine.write(&batch)?;
+                deleted += batch.len() as u64;
+            }
+        }
+        self.engine.flush()?;
+        Ok(deleted)
     }
 
-    /// Returns true if a region has a voter elsewhere. A learner may still wait for its snapshot.
+    /// Returns true if a region has a replica elsewhere. A learner may still wait for its snapshot,
+    /// so it counts only if the store can ask it.
     fn is_replicated(&self, region: &Region) -> bool {
-        region.peers.iter().any(|it| it.role == PeerRole::Voter && Some(it.store) != self.store)
+        let mut others = region.peers.iter().filter(|it| Some(it.store) != self.store);
+        others.any(|it| it.role == PeerRole::Voter || self.can_rebuild())
     }
 }

@@ -265,8 +265,13 @@ impl MessageList {
             let ids = Vec::from_iter(activity.damaged_regions.iter().map(u64::to_string));
             let noun = if ids.len() == 1 { "region" } else { "regions" };
             let text = format!("Store {id} cannot read some keys of {noun} {}.", ids.join(", "));
-            let advice = "It is rebuilt from the other replicas once they are all up. If there is \
-                          none, restore the keys, or see `kiva ctl data salvage`.";
+            let advice = if activity.is_disk_full {
+                "Its disk has no room for the repair, and the damaged files stay until then. Free \
+                 space on it."
+            } else {
+                "It fetches them from the other replicas: start all their stores. If none has \
+                 them, see `kiva ctl region salvage`."
+            };
             self.add(Error, "replica_damaged", text, advice);
         } else if damaged_files > 0 {
             let files = plural(damaged_files as usize, "damaged file");

@@ -149,6 +149,7 @@ pub mod pessimistic_lock;
 pub mod prewrite;
 pub mod resolve;
 pub mod rollback;
+pub mod salvage;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_lock;

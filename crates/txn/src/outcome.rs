@@ -58,7 +58,7 @@ pub enum TxnError {
         limit: usize,
     },
     /// The long value of a lock or write record is missing.
-    #[error("the value written by transaction {start_ts} is missing")]
+    #[error("the value written by transaction {start_ts} is missing: see `kiva ctl region check`")]
     MissingValue {
         /// Key of the record.
         key: EncodedKey,

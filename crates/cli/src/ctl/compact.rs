@@ -12,7 +12,8 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
 use kiva_console::progress;
 use kiva_console::range::refuse_empty;
-use kiva_server::compaction::{CompactedPrefixes, CompactionError, compact_store};
+use kiva_server::compaction::{CompactedPrefixes, compact_store};
+use kiva_server::store_call::StoreCallError;
 use serde_json::json;
 
 use super::region::parse_store;
@@ -100,11 +101,9 @@ async fn compact(
     let sizes = compacted.map_err(|error| {
         let message = format!("cannot compact store {id}: {error}");
         match error {
-            CompactionError::Unanswered(_) => CliError::new(ExitStatus::Unreachable, message)
+            StoreCallError::Unanswered(_) => CliError::new(ExitStatus::Unreachable, message)
                 .with_hint("start it, or name the other stores one by one"),
-            CompactionError::Unsupported | CompactionError::Refused(_) => {
-                CliError::refused(message)
-            }
+            StoreCallError::Unsupported | StoreCallError::Refused(_) => CliError::refused(message),
         }
     })?;
     let object =

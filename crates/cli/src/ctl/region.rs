@@ -13,8 +13,9 @@ use kiva_console::output::{Output, Table, counted, thousands};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
+use super::salvage::region::RegionSalvageArgs;
 use super::scan::{note_limit, parse_limit};
-use super::{operator, region_check, region_tree};
+use super::{operator, region_check, region_tree, salvage};
 
 /// Flags of `kiva ctl region`.
 #[derive(Debug, Args)]
@@ -32,7 +33,8 @@ Examples:
   kiva ctl region merge 5 4
   kiva ctl region transfer-leader 2 4
   kiva ctl region scatter
-  kiva ctl region check"
+  kiva ctl region check
+  kiva ctl region salvage --dry-run"
 )]
 pub(crate) struct RegionArgs {
     #[command(flatten)]
@@ -131,6 +133,11 @@ enum RegionCommand {
         #[arg(value_parser = parse_region)]
         region: Option<RegionId>,
     },
+    /// Give up the keys that damaged files have cost on all replicas
+    ///
+    /// Lists them, and asks. Afterwards they are missing or have older values, and a transaction
+    /// may be visible in part: write them again, or restore them.
+    Salvage(RegionSalvageArgs),
 }
 
 /// Region and store of a peer.
@@ -288,6 +295,9 @@ pub(crate) async fn run(
         }
         RegionCommand::RemovePeer(peer_args) => {
             add_operator(OperatorKind::RemovePeer, peer_args, connection, out).await?
+        }
+        RegionCommand::Salvage(args) => {
+            return salvage::region::run(&args, connection, encoding, out).await;
         }
         RegionCommand::Check { region } => {
             let client = connection.connect(connection.options()).await?;

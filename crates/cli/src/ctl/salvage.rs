@@ -1,4 +1,9 @@
-//! `kiva ctl data salvage`: names the lost keys of a stopped store, and makes it start again.
+//! Salvage: names the keys that damaged files have cost, and gives them up.
+//!
+//! `kiva ctl data salvage` makes a stopped store start again, and `kiva ctl region salvage` makes
+//! running regions readable.
+
+pub(super) mod region;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -20,7 +25,7 @@ use crate::exit;
 /// Flags of `kiva ctl data salvage`.
 #[derive(Debug, Args)]
 #[command(after_help = "Reads all data, lists the keys that damaged or missing files have cost, \
-and asks before it gives any up. A region with other replicas is rebuilt from them after the \
+and asks before it gives any up. Keys of a region with other replicas are requested after the \
 start. In a region without, the listed keys are afterwards missing or have older values, and a \
 transaction may be visible in part: write them again, or restore them. Keys are shown as stored.
 
@@ -52,6 +57,8 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
     let files = salvage.damaged_files();
     let is_intact = lost.is_empty() && files == 0;
     let is_applied = !is_intact && !args.dry_run;
+    let given_up = lost.iter().filter(|it| !it.is_replicated).count();
+    let mut deleted_values = 0;
     if is_applied {
         if !salvage.can_rebuild() && lost.iter().any(|it| it.is_replicated) {
             return Err(CliError::refused(
@@ -60,32 +67,46 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
             .with_hint("remove this store, and add an empty one: the others have its data"));
         }
         out.flush()?;
-        confirm(args, &lost)?;
-        salvage.apply().map_err(failure)?;
+        if !args.yes && given_up > 0 {
+            confirm(&format!("give up the keys of {}?", counted(given_up as u64, "range")))?;
+        }
+        deleted_values = salvage.apply(&lost).map_err(failure)?;
     }
-    let summary = json!({ "kind": "summary", "damaged_files": files, "salvaged": is_applied });
+    let summary = json!({ "kind": "summary", "damaged_files": files, "salvaged": is_applied,
+        "given_up": if is_applied { given_up } else { 0 }, "deleted_values": deleted_values });
     out.answer(&summary, || match (is_intact, is_applied) {
         (true, _) => "all data is intact".into(),
         (false, false) => {
             format!("{} lost; nothing was changed", counted(lost.len() as u64, "range"))
         }
-        (false, true) => "salvaged: start the store".into(),
+        (false, true) if given_up == lost.len() => {
+            format!("{}: start the store", describe(given_up, deleted_values))
+        }
+        (false, true) => format!(
+            "{}, and marked {} for repair: start the store. If no replica has them, see \
+             `kiva ctl region salvage`",
+            describe(given_up, deleted_values),
+            counted((lost.len() - given_up) as u64, "range")
+        ),
     })?;
     Ok(ExitStatus::Done)
 }
 
-fn confirm(args: &SalvageArgs, lost: &[LostKeys]) -> Result<(), CliError> {
-    let given_up = lost.iter().filter(|it| !it.is_replicated).count() as u64;
-    if args.yes || given_up == 0 {
-        return Ok(());
+fn describe(given_up: usize, deleted_values: u64) -> String {
+    let ranges = counted(given_up as u64, "range");
+    match deleted_values {
+        0 => format!("gave up {ranges}"),
+        count => format!("gave up {ranges} and {}", counted(count, "transactional value")),
     }
-    let question = format!("give up the keys of {}?", counted(given_up, "range"));
+}
+
+fn confirm(question: &str) -> Result<(), CliError> {
     let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if is_terminal && is_confirmed(&question, &mut io::stdin().lock(), &mut io::stderr().lock())? {
+    if is_terminal && is_confirmed(question, &mut io::stdin().lock(), &mut io::stderr().lock())? {
         return Ok(());
     }
     Err(CliError::refused("nothing was changed")
-        .with_hint("copy the directory, and add --yes to give up the listed keys"))
+        .with_hint("copy the damaged files, and add --yes to give up the listed keys"))
 }
 
 fn failure(error: InspectError) -> CliError {
@@ -108,7 +129,7 @@ fn show(lost: &[LostKeys], encoding: Encoding, out: &mut Output) -> Result<(), C
             bound(keys.range.start(), "-∞", encoding),
             bound(keys.range.end(), "+∞", encoding),
             keys.path.file_name().unwrap_or_default().display().to_string(),
-            if keys.is_replicated { "rebuilt from replicas" } else { "none: only copy" }.into(),
+            if keys.is_replicated { "ask other replicas" } else { "none: no good copy" }.into(),
         ]);
     }
     if !lost.is_empty() {

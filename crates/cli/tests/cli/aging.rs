@@ -1,6 +1,9 @@
 //! Damaged files and dead data: repair from replicas, salvage, and manual compaction.
 
+mod remedies;
+
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kiva_engine::tree::{Options, TreeEngine};
@@ -13,7 +16,7 @@ use crate::monitoring::eventually;
 use crate::process::{CommandResult, Server, kiva};
 
 /// Number of keys with each prefix.
-const KEYS: usize = 40;
+pub(crate) const KEYS: usize = 40;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("a name that we chose")
@@ -24,7 +27,7 @@ fn playground(directory: &TempDir, stores: &str) -> Server {
 }
 
 /// Returns 32 KiB of digits that hardly repeat.
-fn value(number: usize) -> String {
+pub(crate) fn value(number: usize) -> String {
     let word = |position| kiva_base::split_mix::mix((number << 20 | position) as u64);
     (0..2_048).map(|position| format!("{:016x}", word(position))).collect()
 }
@@ -43,18 +46,42 @@ fn compact(server: &Server, more: &[&str]) -> Vec<Value> {
     objects(&server.ctl(&[&["store", "compact", "--json"], more].concat()).done())
 }
 
-/// Returns the blob file of a stopped store.
-fn largest_file(store: &Path) -> PathBuf {
-    let engine = TreeEngine::open_for_salvage(&store.join("data"), Options::default());
-    let files = engine.expect("the store has stopped").client_files().into_iter();
-    files.max_by_key(|file| fs::metadata(file).expect("exists").len()).expect("has files")
+/// Returns the files of a stopped server with data of clients, the largest first.
+pub(crate) fn files_by_size(directory: &Path) -> Vec<PathBuf> {
+    let engine = TreeEngine::open_for_salvage(&directory.join("data"), Options::default());
+    let mut files = engine.expect("the server has stopped").client_files();
+    files.sort_by_key(|file| std::cmp::Reverse(fs::metadata(file).expect("exists").len()));
+    files
 }
 
-fn flip_bit(path: &Path) {
-    let mut bytes = fs::read(path).expect("reads");
-    let middle = bytes.len() / 2 + 100;
-    bytes[middle] ^= 1;
-    fs::write(path, bytes).expect("writes");
+/// Returns the blob file of a stopped store.
+fn largest_file(store: &Path) -> PathBuf {
+    files_by_size(store).remove(0)
+}
+
+/// Flips a bit in the value with this number, of a blob file with all values. The file stays open
+/// in a running server.
+pub(crate) fn flip_bit(path: &Path, number: usize) {
+    let file = fs::File::options().read(true).write(true).open(path).expect("opens");
+    let position =
+        file.metadata().expect("exists").len() * (2 * number as u64 + 1) / (2 * KEYS as u64);
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, position).expect("reads");
+    file.write_all_at(&[byte[0] ^ 1], position).expect("writes");
+}
+
+/// Starts a playground that soon finds all damage: only the scrub reads the files of a follower.
+fn scrubbing_playground(directory: &TempDir, stores: &str) -> Server {
+    let config = directory.path().join("kiva.toml");
+    fs::write(&config, "[store]\nscrub-interval-ms = 2000").expect("writes");
+    Server::playground(&[
+        "--stores",
+        stores,
+        "--data-dir",
+        text(directory.path()),
+        "--config",
+        text(&config),
+    ])
 }
 
 /// Returns the ids of the voters of the first region.
@@ -88,7 +115,7 @@ fn a_manual_compaction_frees_the_deleted_keys_with_its_prefix() {
 }
 
 #[test]
-fn a_flipped_bit_fails_no_call_and_its_replica_is_rebuilt() {
+fn ten_flipped_bits_on_each_replica_fail_no_call_and_heal_in_place() {
     let directory = TempDir::new().unwrap();
     let server = playground(&directory, "3");
     replicated(&server, 3);
@@ -96,22 +123,18 @@ fn a_flipped_bit_fails_no_call_and_its_replica_is_rebuilt() {
     assert_eq!(compact(&server, &[]).len(), 3);
     let before = voters(&server);
     server.signal(Signal::TERM);
-    // One of the two is likely to lead.
-    let damaged = ["store-0", "store-1"].map(|store| directory.path().join(store));
-    for store in &damaged {
-        flip_bit(&largest_file(store));
+    let damaged = ["store-0", "store-1", "store-2"].map(|store| directory.path().join(store));
+    let files = damaged.each_ref().map(|store| largest_file(store));
+    for number in 0..30 {
+        flip_bit(&files[number % 3], number);
     }
 
-    // Only the scrub reads the files of a follower.
-    let config = directory.path().join("kiva.toml");
-    fs::write(&config, "[store]\nscrub-interval-ms = 3000").unwrap();
-    let flags = ["--stores", "3", "--data-dir", text(directory.path()), "--config", text(&config)];
-    let server = Server::playground(&flags);
+    let server = scrubbing_playground(&directory, "3");
     eventually(|| {
         assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
-        let now = voters(&server);
-        (now.len() == 3 && now.iter().filter(|it| !before.contains(it)).count() == 2).then_some(())
+        files.iter().all(|file| !file.exists()).then_some(())
     });
+    assert_eq!(voters(&server), before);
     server.signal(Signal::TERM);
     for store in &damaged {
         assert!(salvage(store, &["--dry-run"]).done().contains("all data is intact"));
@@ -126,7 +149,7 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     import(&server, &directory, "--raw", "a/");
     compact(&server, &[]);
     server.signal(Signal::TERM);
-    flip_bit(&largest_file(&store));
+    flip_bit(&largest_file(&store), 20);
 
     let server = playground(&directory, "1");
     let get = |server: &Server, number| server.ctl(&["raw", "get", &format!("a/{number:02}")]);
@@ -139,7 +162,7 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
         read.code != Some(0)
     }));
     let [lost] = failed[..] else { panic!("one bit costs one value: {failed:?}") };
-    server.wait_for_log("kiva ctl data salvage");
+    server.wait_for_log("kiva ctl region salvage");
     assert!(salvage(&store, &[]).stderr.contains("stop the store first"));
     server.signal(Signal::TERM);
 

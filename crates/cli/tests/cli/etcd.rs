@@ -7,6 +7,7 @@
 mod auth;
 mod backup;
 mod client;
+mod damage;
 mod directories;
 mod directory;
 mod failover;

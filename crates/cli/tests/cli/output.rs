@@ -89,6 +89,7 @@ const SCRIPT: &str = "
     ctl region show 2
     ctl region why 2
     ctl region check
+    ctl region salvage --yes
     ctl region split m
     ctl region merge 2 99
     ctl region scatter 99

@@ -84,7 +84,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ("kivapb.Changes", Client, "ScanChanges FindQuietRanges"),
     ("kivapb.RawSnapshots", Client, "Step"),
     ("kivapb.Backups", Operate, "RunTask"),
-    ("kivapb.Replicas", Operate, "Digest Compact"),
+    ("kivapb.Replicas", Operate, "Digest Compact Salvage"),
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
     ("kivapb.Meeting", Node, "Introduce CheckMember"),

@@ -1,17 +1,20 @@
-//! `kivapb.Replicas`: digests of replicas, with which administrators compare them, and manual
-//! compactions.
+//! `kivapb.Replicas`: digests of replicas, with which administrators compare them, manual
+//! compactions, and salvage.
 
 use std::sync::Arc;
 
 use kiva_api::placement::{ColumnFamilyDigest, ReplicaDigest};
 use kiva_base::{Key, RaftTerm, RegionId};
+use kiva_engine::LostRange;
 use kiva_kv::limits::KEY_SIZE_MAX;
 use kiva_kv::manual_compaction::ManualCompaction;
-use kiva_kv::{ApiVersion, digest_filter};
+use kiva_kv::{Executor, digest_filter};
 use kiva_proto::kivapb::replicas_server::{Replicas, ReplicasServer};
-use kiva_proto::kivapb::{CompactRequest, CompactResponse, DigestRequest, DigestResponse};
+use kiva_proto::kivapb::{
+    CompactRequest, CompactResponse, DigestRequest, DigestResponse, LostKeys, SalvageRequest,
+    SalvageResponse,
+};
 use kiva_raftstore::digest::{self, Digest, DigestFilter};
-use kiva_raftstore::router::Router;
 use kiva_server_rpc::runtime::blocking;
 use kiva_server_transport::network::LocalStore;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -21,16 +24,15 @@ use tonic::{Request, Response, Status};
 #[derive(Clone)]
 pub struct ReplicasService {
     local: LocalStore,
-    api: ApiVersion,
-    router: Router,
+    executor: Executor,
     /// Permits one call at a time, because each reads hundreds of megabytes from the disk.
     permit: Arc<Semaphore>,
 }
 
 impl ReplicasService {
-    /// Creates the service of the store behind `router`.
-    pub fn new(local: LocalStore, api: ApiVersion, router: Router) -> Self {
-        Self { local, api, router, permit: Arc::new(Semaphore::new(1)) }
+    /// Creates the service of the store behind `executor`.
+    pub fn new(local: LocalStore, executor: Executor) -> Self {
+        Self { local, executor, permit: Arc::new(Semaphore::new(1)) }
     }
 
     /// Service for the routes of a port.
@@ -64,9 +66,9 @@ impl Replicas for ReplicasService {
         self.check_store(store_id)?;
         let region = RegionId::new(region_id)
             .ok_or_else(|| Status::invalid_argument("`region_id` is zero"))?;
-        let mut filter = digest_filter(self.api)(readable_at_ms);
+        let mut filter = digest_filter(self.executor.api())(readable_at_ms);
         // Taken before the wait: snapshots from the same moment on all stores usually agree.
-        let view = self.router.engine().snapshot();
+        let view = self.executor.router().engine().snapshot();
         let permit = self.take_turn().await?;
         let read = move || {
             let _turn = permit;
@@ -86,8 +88,9 @@ impl Replicas for ReplicasService {
         if raw_prefix.len().max(txn_prefix.len()) > KEY_SIZE_MAX {
             return Err(Status::invalid_argument("the prefix is longer than any key"));
         }
-        let compaction = ManualCompaction::new(self.api, &Key(raw_prefix), &Key(txn_prefix));
-        let engine = self.router.engine().clone();
+        let compaction =
+            ManualCompaction::new(self.executor.api(), &Key(raw_prefix), &Key(txn_prefix));
+        let engine = self.executor.router().engine().clone();
         let permit = self.take_turn().await?;
         let step = move || {
             let _turn = permit;
@@ -97,8 +100,49 @@ impl Replicas for ReplicasService {
         Ok(Response::new(CompactResponse {
             position: done.position,
             remaining_bytes: done.remaining_bytes,
-            file_bytes: self.router.engine().stats().file_bytes,
+            file_bytes: self.executor.router().engine().stats().file_bytes,
         }))
+    }
+
+    async fn salvage(
+        &self,
+        request: Request<SalvageRequest>,
+    ) -> Result<Response<SalvageResponse>, Status> {
+        let SalvageRequest { store_id, region_id, accepted } = request.into_inner();
+        self.check_store(store_id)?;
+        let router = self.executor.router();
+        let delegate = RegionId::new(region_id).and_then(|id| router.read_delegate(id));
+        let delegate = delegate
+            .filter(|it| it.info().is_leader())
+            .ok_or_else(|| Status::unavailable("the region has no leader, or a new one"))?;
+        let leader = delegate.info();
+        let mut lost = router.engine().lost_ranges();
+        lost.retain_mut(|it| {
+            it.range = it.range.intersect(&leader.region.range);
+            !it.range.is_empty()
+        });
+        let mut response = SalvageResponse {
+            lost: lost.iter().map(describe_lost).collect(),
+            is_beyond_repair: delegate.is_beyond_repair(),
+            deleted_values: 0,
+        };
+        if let Some(accepted) = accepted {
+            if accepted != response {
+                return Err(Status::aborted("its damage has changed meanwhile"));
+            }
+            let salvaged = self.executor.salvage(&leader, lost).await;
+            response.deleted_values = salvaged.map_err(|it| Status::aborted(it.to_string()))?;
+        }
+        Ok(Response::new(response))
+    }
+}
+
+fn describe_lost(LostRange { cf, range, path }: &LostRange) -> LostKeys {
+    LostKeys {
+        family: cf.byte().into(),
+        start: range.start().clone(),
+        end: range.end().clone(),
+        file: path.display().to_string(),
     }
 }
 

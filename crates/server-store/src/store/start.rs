@@ -360,7 +360,7 @@ impl<'a> StoreStart<'a> {
         replicas: &StoreReplicas,
     ) -> Result<RunningServer, StoreStartError> {
         let StoreReplicas { running, executor, importer, .. } = replicas;
-        let StoreIdent { cluster, store, api } = ident;
+        let StoreIdent { cluster, store, .. } = ident;
         let health = {
             let router = running.router.clone();
             let log = running.log.clone();
@@ -372,7 +372,7 @@ impl<'a> StoreStart<'a> {
         let stop = self.shutdown.clone();
         let peers = running.network.service(stop.clone());
         let local = LocalStore { cluster, store };
-        let replicas = ReplicasService::new(local, api, running.router.clone());
+        let replicas = ReplicasService::new(local, executor.clone());
         let recovery = RecoveryService { local, router: running.router.clone() };
         let importer = importer.clone();
         let inline_runner = running.threads.inline_runner();

@@ -1,0 +1,68 @@
+//! Salvage of a running region, of which no replica can read some keys.
+//!
+//! The leader gives its lost ranges up. The other replicas then [repair](kiva_raftstore::repair)
+//! theirs from it, so all have the same data afterwards.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kiva_base::api_version::{ApiVersion, KeyMode};
+use kiva_engine::{LostRange, WriteBatch};
+use kiva_raftstore::read_delegate::PeerInfo;
+use kiva_txn::salvage::MissingValues;
+
+use crate::command::{Command, CommandContext, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
+use crate::error::Error;
+use crate::executor::Executor;
+
+/// Command that deletes the versions of a region that lack their values, and counts them.
+struct DropMissingValues(Arc<AtomicU64>);
+
+impl Executor {
+    /// Gives up lost ranges of a region that this store leads. Returns the number of transactional
+    /// values that are now deleted. After an error the call can be repeated.
+    pub async fn salvage(&self, leader: &PeerInfo, lost: Vec<LostRange>) -> Result<u64, Error> {
+        let ctx = CommandContext {
+            region: leader.region.id.get(),
+            epoch: Some(leader.region.epoch),
+            peer: leader.peer.id.get(),
+            store: leader.peer.store.get(),
+            ..CommandContext::default()
+        };
+        self.router().replica(&ctx.request_context(false))?.read_view().await?;
+        if !lost.is_empty() {
+            tracing::warn!(region_id = ctx.region, ranges = lost.len(), "giving up lost keys");
+            let engine = self.router().engine().clone();
+            self.run_blocking(move || engine.accept_loss(&lost)).await??;
+        }
+        let dropped = Arc::new(AtomicU64::new(0));
+        if self.api() != ApiVersion::V1Ttl {
+            self.delete_range(&ctx, DropMissingValues(dropped.clone())).await?;
+        }
+        Ok(dropped.load(Ordering::Relaxed))
+    }
+}
+
+impl Command for DropMissingValues {
+    type Reply = ();
+    const MODE: KeyMode = KeyMode::Txn;
+
+    fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        check(KeyAccess::Region)
+    }
+}
+
+impl MultiEntryWrite for DropMissingValues {
+    type Progress = MissingValues;
+
+    fn next_batch(
+        &self,
+        progress: &mut Option<MissingValues>,
+        view: &RegionView<'_>,
+    ) -> Result<Option<WriteBatch>, Error> {
+        let search = progress.get_or_insert_with(|| MissingValues::new(view.range));
+        let batch = search.next_batch(view.snapshot)?;
+        self.0.fetch_add(batch.as_ref().map_or(0, WriteBatch::len) as u64, Ordering::Relaxed);
+        Ok(batch)
+    }
+}
