@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A bit flips in a cold file of a running store, which leads all regions. The scrub finds it, no
-# client notices, and the replica is rebuilt from the others.
+# client notices, and the replica fetches the keys from the others.
 source "$(dirname "$0")/lib.sh"
 
 printf '[store]\nscrub-interval-ms = 5000\n' >"$dir/store-1.toml"
@@ -19,12 +19,12 @@ wait_for "metric" has_metric "$(status_address 1)" '^kiva_engine_damaged_files_t
 took "Found"
 
 step "Clients read all rows meanwhile"
-until grep -q 'replacing this replica' "$dir/store-1.log" &&
+until grep -q 'this replica is whole again' "$dir/store-1.log" &&
     has_metric "$(status_address 1)" '^kiva_replicas_damaged 0' >/dev/null; do
     check_data >/dev/null
-    ((SECONDS < 2 * patience)) || fail "the replica is not replaced"
+    ((SECONDS < 2 * patience)) || fail "the replica is not repaired"
 done
-took "Removed"
+took "Repaired"
 wait_for "notice" status_names files_damaged
 healthy_again
 show "$(status_address 1)" 'kiva_engine_damaged|kiva_replicas_damaged'
