@@ -49,6 +49,8 @@ pub struct SimConfig {
     pub applies_separately: bool,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
+    /// Lowest limit of flow control in bytes per second: by default a few of the simulated writes.
+    pub write_rate_min: u64,
     /// True if bits flip in the files of these trees, on all stores.
     pub flips_bits: bool,
     /// True if reads of these files fail for a while, on any set of stores.
@@ -158,6 +160,7 @@ impl SimConfig {
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
             tree: None,
+            write_rate_min: 500,
             flips_bits: false,
             fails_reads: false,
             is_overloaded,

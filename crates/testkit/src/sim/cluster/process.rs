@@ -558,7 +558,12 @@ impl StoreProcess {
         chunk_size: usize,
         output: &mut ProcessOutput,
     ) {
-        let meta = snapshot.meta().expect("our own snapshot is valid");
+        let Some(meta) = snapshot.meta() else {
+            assert!(self.engine.has_failed_reads(), "our own snapshot is valid");
+            let Envelope { region, to, .. } = snapshot.envelope;
+            let failure = Feedback::SnapshotSent { region, to, arrived: false };
+            return self.messages.push_back(StoreMsg::Feedback(failure));
+        };
         let OutgoingSnapshot { envelope, view, .. } = snapshot;
         let builder = SnapshotBuilder::with_chunk_size(view, meta, chunk_size);
         let spool = SnapshotSpool::new(builder, &self.snapshot_dir);

@@ -33,9 +33,6 @@ use super::{SimCluster, scheduler_member};
 use crate::sim::{Host, Probability, SimContext};
 use crate::workload::follow::SourceConnection;
 
-/// Lowest limit of flow control: a few of the simulated writes per second.
-const WRITE_RATE_MIN: u64 = 500;
-
 pub(super) type StartError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Process that is ready to open its replicas.
@@ -202,7 +199,7 @@ impl SimCluster {
                 response_size_max: config.response_size_max,
                 write_memory_max: config.command_memory_max,
                 read_memory_max: config.command_memory_max,
-                write_rate_min: WRITE_RATE_MIN,
+                write_rate_min: config.write_rate_min,
                 skipped_deletes_min: 1,
                 ..kiva_kv::Options::new(seed)
             },

@@ -110,6 +110,10 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.options.region_bounds = Options::new(0).region_bounds;
     config.splits = features.has(Splits);
     config.is_overloaded &= features.has(DiskFaults);
+    if !features.has_faults() {
+        // The simulator's own limit would turn a short backlog of a tiny tree into an overload.
+        config.write_rate_min = kiva_kv::Options::new(0).write_rate_min;
+    }
     config.merge_probability = with(Merges, 60);
     config.changes_members = features.has(Moves);
     config.has_scheduler_group = features.has(Members);
