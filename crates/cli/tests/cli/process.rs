@@ -57,6 +57,11 @@ impl Server {
         Self::start(&[&free[..], more].concat())
     }
 
+    /// Returns its log so far.
+    pub(crate) fn log(&self) -> String {
+        self.log.text()
+    }
+
     /// Waits until its log has these words.
     pub(crate) fn wait_for_log(&self, words: &str) {
         assert!(self.log.wait_for(words), "no `{words}` in: {}", self.log.text());

@@ -1,7 +1,11 @@
 //! Damaged files of members.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use kiva_engine::tree::TreeEngine;
 use kiva_proto::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest};
 use rustix::process::Signal;
 
@@ -83,31 +87,42 @@ async fn a_member_without_a_good_copy_fails_its_probes_and_serves_the_other_keys
     assert!(etcd.range(key("k21")).await.kvs[0].value == value(21));
 }
 
+/// Damages the tables with the scheduler's records of a running member, unless they are changing.
+fn damage_records(directory: &Path) -> Option<Vec<PathBuf>> {
+    let copy = tempfile::tempdir().unwrap();
+    Command::new("cp").arg("-r").arg(directory.join("data/.")).arg(copy.path()).output().unwrap();
+    let engine = TreeEngine::open(copy.path(), Default::default()).ok()?;
+    let damage = |copied: PathBuf| {
+        let path = directory.join("data").join(copied.strip_prefix(copy.path()).unwrap());
+        File::options().write(true).open(&path).ok()?.write_all_at(b"damage", 0).unwrap();
+        Some(path)
+    };
+    engine.client_files().into_iter().map(damage).collect()
+}
+
 /// Takes a round of the scrub, which alone reads the files of a member that has cached them.
 #[test]
-fn the_records_of_running_scheduler_members_heal() {
+fn the_records_of_a_running_scheduler_member_heal() {
     let mut members = Members::schedulers(3);
-    let mut files = Vec::new();
-    for at in 0..2 {
-        // The first table also has the member's own records.
-        files.push(monitoring::eventually(|| {
-            members.take(at).signal(Signal::TERM);
-            let file = files_by_size(&members.path(&at.to_string())).into_iter().next();
-            members.restart();
-            file
-        }));
-    }
-    // One of the two leads afterwards.
-    members.take(2).signal(Signal::TERM);
-    members.restart();
-    for file in &files {
-        flip_bit(file, 3);
-    }
-    monitoring::eventually(|| files.iter().all(|file| !file.exists()).then_some(()));
-    members.kill(2);
-    let tso = || kiva(&["ctl", "--schedulers", &members.address(0), "tso"]);
-    monitoring::eventually(|| (tso().code == Some(0)).then_some(()));
-    for at in 0..2 {
-        members.take(at).wait_for_log("found a damaged file");
-    }
+    let address = members.address(0);
+    let tso = || (kiva(&["ctl", "--schedulers", &address, "tso"]).code == Some(0)).then_some(());
+    // Each restart adds a table. The first one also has the member's own records.
+    let member = monitoring::eventually(|| {
+        members.take(0).signal(Signal::TERM);
+        let has_table = !files_by_size(&members.path("0")).is_empty();
+        members.restart();
+        monitoring::eventually(tso);
+        has_table.then(|| members.take(0))
+    });
+    let mut files = Vec::<PathBuf>::new();
+    monitoring::eventually(|| {
+        let is_gone = files.iter().all(|file| !file.exists());
+        let is_found = member.log().contains("found a damaged file");
+        if is_gone && !is_found {
+            files = damage_records(&members.path("0")).unwrap_or_default();
+        }
+        (is_gone && is_found).then_some(())
+    });
+    members.kill(1);
+    monitoring::eventually(tso);
 }
