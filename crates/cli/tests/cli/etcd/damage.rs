@@ -104,6 +104,11 @@ fn damage_records(directory: &Path) -> Option<Vec<PathBuf>> {
 #[test]
 fn the_records_of_a_running_scheduler_member_heal() {
     let mut members = Members::schedulers(3);
+    for at in 0..3 {
+        monitoring::eventually(|| {
+            (monitoring::get(&members.address(at), "/readyz").0 == 200).then_some(())
+        });
+    }
     let address = members.address(0);
     let tso = || (kiva(&["ctl", "--schedulers", &address, "tso"]).code == Some(0)).then_some(());
     // Each restart adds a table. The first one also has the member's own records.
@@ -117,12 +122,13 @@ fn the_records_of_a_running_scheduler_member_heal() {
     let mut files = Vec::<PathBuf>::new();
     monitoring::eventually(|| {
         let is_gone = files.iter().all(|file| !file.exists());
-        let is_found = member.log().contains("found a damaged file");
-        if is_gone && !is_found {
+        let is_healed = member.log().contains("this replica is whole again");
+        if is_gone && !is_healed {
             files = damage_records(&members.path("0")).unwrap_or_default();
         }
-        (is_gone && is_found).then_some(())
+        is_healed.then_some(())
     });
+    monitoring::eventually(|| files.iter().all(|file| !file.exists()).then_some(()));
     members.kill(1);
     monitoring::eventually(tso);
 }

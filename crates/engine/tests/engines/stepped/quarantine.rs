@@ -157,6 +157,26 @@ fn the_most_keys_that_may_be_written_into_a_lost_range_stay_readable() {
 }
 
 #[test]
+fn a_damaged_legacy_table_is_copied_even_if_the_cache_has_its_blocks() {
+    for (position, is_cached) in [(100, false), (25_000, false), (100, true), (25_000, true)] {
+        let tree = SteppedTree::legacy(Options { cache_bytes: 8 << 20, ..quarantining() });
+        tree.flush(|batch| put_all(batch, Cf::Default, &pairs(0..500, 100)));
+        tree.engine.upgrade_format().expect("upgrades");
+        if is_cached {
+            tree.scan();
+        }
+        flip_bit(&tree.engine.client_files()[0], position);
+        assert!(tree.engine.compact_range(Cf::Default, &KeyRange::ALL).is_err());
+        tree.step(TreeStep::ServeReports);
+        let compacted = tree.engine.compact();
+        assert!(compacted.is_ok(), "byte {position}, cached: {is_cached}: {compacted:?}");
+        let read = (0..500).filter_map(|it| Some((it, try_get(&tree, it).ok()?)));
+        let is_right = Vec::from_iter(read.map(|(it, value)| value == Some(noise(it, 100))));
+        assert!(is_right.len() > 400 && !is_right.contains(&false), "{}", is_right.len());
+    }
+}
+
+#[test]
 fn the_scrub_finds_cold_damage_within_its_interval_and_keeps_its_pace() {
     let tree = SteppedTree::new(Options { scrub_interval: 8 * DAY, ..quarantining() });
     tree.ingest(&pairs(0..4_000, 3_000));

@@ -77,6 +77,13 @@ impl LegacyCursor {
 impl NewestEntries {
     /// Returns the entry of the key after `current`.
     fn next(&mut self, current: &[u8], order: Order) -> Result<Option<InternalValue>> {
+        // The block after the last key of a scan may be damaged.
+        if order == Order::Forward
+            && self.limit.strip_suffix(&[0]) == Some(current)
+            && !current.is_empty()
+        {
+            return Ok(None);
+        }
         while let Some(entry) = self.entries.next().transpose()? {
             let key = &*entry.key.user_key;
             if (*key < *self.limit) == (order == Order::Reverse) {

@@ -87,6 +87,10 @@ impl Verifier<'_> {
         let from_end = read_legacy(legacy, &mut unread, Order::Reverse);
         // A read that may succeed later must not widen the loss.
         let error = from_end.err().filter(EngineError::is_read_failure).unwrap_or(error);
+        // The cache may have served the second read. A copy uses it only after a lost span.
+        if unread.is_empty() {
+            unread = KeySpan::inclusive(&unread.start, &unread.start);
+        }
         self.accept::<()>(Err(error), &unread).map(drop)
     }
 
