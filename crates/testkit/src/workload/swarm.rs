@@ -144,7 +144,7 @@ impl Workload for Swarm {
                 Some(0) => client.change_ranges().await,
                 Some(1) => client.run_backups().await,
                 Some(2) => client.run_restores().await,
-                Some(_) => client.follow_feed().await,
+                Some(later) => client.follow_feed(later - 3).await,
             }
         })
     }

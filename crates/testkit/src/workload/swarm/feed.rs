@@ -25,17 +25,24 @@ struct FeedConsumer {
     /// Copy at the last resolved timestamp.
     saved: FeedCopy,
     has_barrier: bool,
+    has_tiny_buffer: bool,
     /// Timestamp at which it ends, once the faults have.
     end: Option<Timestamp>,
 }
 
 impl SwarmClient {
-    /// Follows the feed, and records the copy as a read once the faults have ended.
-    pub(super) async fn follow_feed(&mut self) {
+    /// Follows the feed, and records the copy as a read once the faults have ended. All but the
+    /// first two consumers always have the smallest buffer.
+    pub(super) async fn follow_feed(&mut self, number: u64) {
         let empty =
             if self.is_copy_exact() { FeedCopy::with_old_values() } else { FeedCopy::default() };
         let has_barrier = self.client.rng.index(3) == 0;
-        let mut consumer = FeedConsumer { saved: empty.clone(), has_barrier, end: None };
+        let mut consumer = FeedConsumer {
+            saved: empty.clone(),
+            has_barrier,
+            has_tiny_buffer: number >= 2,
+            end: None,
+        };
         while self.has(SwarmFeature::Feed) {
             let begin = self.shared.log.event();
             if self.shared.is_stopped() {
@@ -73,6 +80,9 @@ impl SwarmClient {
             Some(ts) => watch.after(ts),
             None => watch.with_snapshot(),
         };
+        if consumer.has_tiny_buffer {
+            watch = watch.with_buffer_size(BUFFER_SIZES[0]);
+        }
         if consumer.has_barrier {
             watch = watch.with_gc_barrier(format!("feed {}", self.client.number), HOLD);
         }
