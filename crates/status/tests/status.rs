@@ -339,7 +339,7 @@ fn the_page_shows_the_engines_that_report() {
 }
 
 #[test]
-fn a_damaged_replica_is_named_until_it_is_replaced() {
+fn a_damaged_replica_is_named_until_it_is_repaired() {
     let mut it = three();
     let engine = Some(EngineActivity { damaged_files: 1, ..EngineActivity::default() });
     let repaired = StoreActivity { engine, ..activity(1, 1, &[]) };
@@ -350,6 +350,9 @@ fn a_damaged_replica_is_named_until_it_is_replaced() {
     );
     assert_eq!(it.status().health, ClusterHealth::Degraded);
     assert_eq!(it.status().messages[0].text, "Store 2 cannot read some keys of regions 7, 9.");
+    let full = StoreActivity { damaged_regions: vec![7], is_disk_full: true, ..repaired.clone() };
+    it.activity.record(2, NOW_MS, full);
+    assert!(it.status().messages.iter().any(|it| it.advice.contains("no room for the repair")));
     it.activity.record(2, NOW_MS, repaired);
     assert_eq!(it.status().health, ClusterHealth::Healthy);
     assert_eq!(it.messages(), ["files_damaged"]);

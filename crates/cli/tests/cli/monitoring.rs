@@ -30,9 +30,15 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
 
 /// Polls for two minutes at most, until there is a value.
 #[track_caller]
+pub(crate) fn eventually<T>(poll: impl FnMut() -> Option<T>) -> T {
+    within_minutes(2, poll)
+}
+
+/// Does the same with another limit.
+#[track_caller]
 #[expect(clippy::disallowed_methods, reason = "other processes need the cores")]
-pub(crate) fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
+pub(crate) fn within_minutes<T>(minutes: u64, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60 * minutes);
     while Instant::now() < deadline {
         match poll() {
             Some(found) => return found,

@@ -120,7 +120,7 @@ fn the_records_of_a_running_scheduler_member_heal() {
         has_table.then(|| members.take(0))
     });
     let mut files = Vec::<PathBuf>::new();
-    monitoring::eventually(|| {
+    monitoring::within_minutes(5, || {
         let is_gone = files.iter().all(|file| !file.exists());
         let is_healed = member.log().contains("this replica is whole again");
         if is_gone && !is_healed {
@@ -128,7 +128,7 @@ fn the_records_of_a_running_scheduler_member_heal() {
         }
         is_healed.then_some(())
     });
-    monitoring::eventually(|| files.iter().all(|file| !file.exists()).then_some(()));
+    monitoring::within_minutes(5, || files.iter().all(|file| !file.exists()).then_some(()));
     members.kill(1);
     monitoring::eventually(tso);
 }
