@@ -67,6 +67,8 @@ struct Shared {
 #[derive(Default)]
 struct State {
     is_stopped: bool,
+    /// True if no part of the cluster fails or is slow until then.
+    is_healthy: bool,
     /// Numbers of the keys that are not dropped.
     live: Range<usize>,
     /// The same as each writer knew them before its current transaction.
@@ -119,6 +121,11 @@ impl Swarm {
         let backup_location = BackupLocation::in_memory();
         let state = Mutex::new(State { live: 0..features.keys, ..State::default() });
         Self { shared: Arc::new(Shared { features, log, backup_location, state }) }
+    }
+
+    /// Makes it a violation if an official client is told that a store is busy.
+    pub(crate) fn expect_no_overload(&self) {
+        self.shared.lock().is_healthy = true;
     }
 
     /// Returns the features that clients have used on each key.

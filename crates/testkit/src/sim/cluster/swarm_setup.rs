@@ -27,6 +27,12 @@ pub fn simulate_swarm(
     let run = simulate_clients(seed, WorkloadKind::Swarm, &workload, &profile, trace, |config| {
         configure(config, seed, features);
         adjust(config);
+        let has_files = config.tree.is_some();
+        if features.faults().all(|it| matches!(it, DamagedFiles | ReadErrors) && !has_files) {
+            workload.expect_no_overload();
+            // The simulator's own limit would turn a short backlog of a tiny tree into one.
+            config.write_rate_min = kiva_kv::Options::new(0).write_rate_min;
+        }
     });
     let mut run = run.map_err(|failure| RunFailure(format!("{failure}\n{features}")))?;
     let everywhere = features.enabled.iter().filter(|it| has_happened(**it, &run));
@@ -110,10 +116,6 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.options.region_bounds = Options::new(0).region_bounds;
     config.splits = features.has(Splits);
     config.is_overloaded &= features.has(DiskFaults);
-    if !features.has_faults() {
-        // The simulator's own limit would turn a short backlog of a tiny tree into an overload.
-        config.write_rate_min = kiva_kv::Options::new(0).write_rate_min;
-    }
     config.merge_probability = with(Merges, 60);
     config.changes_members = features.has(Moves);
     config.has_scheduler_group = features.has(Members);

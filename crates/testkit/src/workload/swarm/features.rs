@@ -255,9 +255,9 @@ impl SwarmFeatures {
         usize::from(self.has(feature)) * if self.frequent.contains(&feature) { 5 } else { 1 }
     }
 
-    /// Returns true if a part of the cluster may fail or be slow.
-    pub fn has_faults(&self) -> bool {
-        self.enabled.last() >= Some(&SwarmFeature::Crashes)
+    /// Returns the faults that are on.
+    pub fn faults(&self) -> impl Iterator<Item = SwarmFeature> {
+        self.enabled.range(SwarmFeature::Crashes..).copied()
     }
 
     /// Returns true if keys may change past transactions.

@@ -116,7 +116,7 @@ impl Attempt<'_> {
             ) => has(Gc) || has(RangeDeletions) || has(Flashbacks),
             // The last fault begins after the stop.
             OfficialError::Busy(_)
-                if self.shared.features.has_faults() || self.shared.is_stopped() =>
+                if !self.shared.lock().is_healthy || self.shared.is_stopped() =>
             {
                 true
             }
