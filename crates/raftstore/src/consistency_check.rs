@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kiva_base::{IgnorePoison, KeyRange, Moment, PeerId};
+use kiva_base::{IgnorePoison, KeyRange, Moment, PeerId, RegionId};
 use kiva_raft::Index;
 
 use crate::limits::{DESTROYED_RANGES_MAX, DESTRUCTION_TIME_MAX};
@@ -103,13 +103,15 @@ impl DestroyedRanges {
 pub struct ConsistencyStats {
     consistent: AtomicU64,
     divergent: AtomicU64,
+    last_divergent: AtomicU64,
 }
 
 impl ConsistencyStats {
-    pub(crate) fn record(&self, result: &ConsistencyResult) {
+    pub(crate) fn record(&self, region: RegionId, result: &ConsistencyResult) {
         let counter = if *result == ConsistencyResult::Consistent {
             &self.consistent
         } else {
+            self.last_divergent.store(region.get(), Ordering::Relaxed);
             &self.divergent
         };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -123,6 +125,11 @@ impl ConsistencyStats {
     /// Returns the number of checks with different replicas.
     pub fn divergent(&self) -> u64 {
         self.divergent.load(Ordering::Relaxed)
+    }
+
+    /// Returns the region of the last such check.
+    pub fn last_divergent(&self) -> Option<RegionId> {
+        RegionId::new(self.last_divergent.load(Ordering::Relaxed))
     }
 }
 

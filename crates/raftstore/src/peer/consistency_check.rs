@@ -101,7 +101,7 @@ impl PeerFsm {
         found.retain(|peer, _| members.iter().any(|member| member.id == *peer));
         let verdict = evaluate(found);
         self.consistency_check.in_progress = None;
-        tally.record(&verdict);
+        tally.record(self.region, &verdict);
         let region_id = self.region.get();
         match verdict {
             ConsistencyResult::Consistent => {

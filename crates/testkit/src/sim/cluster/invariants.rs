@@ -72,8 +72,8 @@ pub(super) struct InvariantChecker {
     /// Result of a stale read at each timestamp, and the store that served it first.
     stale_reads: BTreeMap<Timestamp, (StoreId, Vec<Pair>)>,
     key_coverage: KeyCoverage,
-    /// True if a store has started after keys were destroyed, and so compares them again.
-    is_destruction_forgotten: bool,
+    /// Keys that were destroyed before the last start of a store, which compares them again.
+    destroyed_before_start: Vec<EncodedKey>,
     failure: Option<String>,
     /// Number of successful comparisons between two replicas.
     pub(super) comparisons: u64,
@@ -139,7 +139,7 @@ impl InvariantChecker {
 
     /// Checks that a restarted store remembers the terms and votes it has promised.
     pub(super) fn on_start(&mut self, store: StoreId, statuses: impl Iterator<Item = PeerStatus>) {
-        self.is_destruction_forgotten = !self.destroyed_keys().is_empty();
+        self.destroyed_before_start = self.destroyed_keys();
         self.peers.retain(|(other, ..), _| *other != store);
         for status in statuses {
             let region = region_id(&status);
@@ -416,8 +416,11 @@ impl InvariantChecker {
     /// Checks the leaders' own comparison of replicas: no fault here changes data, so none may
     /// differ.
     pub(super) fn on_compared(&mut self, store: StoreId, tally: &ConsistencyStats) {
-        if tally.divergent() > 0 && !self.is_destruction_forgotten {
-            self.fail(format!("store {store} reports that replicas differ"));
+        let Some(region) = tally.last_divergent() else { return };
+        let mut versions = self.ranges.range((region, 0)..=(region, u64::MAX));
+        let destroyed = &self.destroyed_before_start;
+        if !versions.any(|(_, range)| destroyed.iter().any(|key| range.contains(key.as_bytes()))) {
+            self.fail(format!("store {store} reports that the replicas of region {region} differ"));
         }
     }
 
