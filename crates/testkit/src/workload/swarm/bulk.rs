@@ -76,8 +76,7 @@ impl SwarmClient {
         self.pause(2_000).await;
         let Some(version) = self.hold_timestamp(0).await else { return };
         self.pause(1_000).await;
-        let timestamp = async || self.cluster.timestamp().await.map_err(|_| OpError::Refused);
-        let start_ts = self.client.retry(&timestamp).await;
+        let start_ts = self.wait_for_timestamp().await;
         let flashback = kiva_kv::Flashback {
             start: key(0),
             end: key(self.shared.features.keys),
@@ -89,12 +88,17 @@ impl SwarmClient {
         };
         self.client.retry(|| send(None)).await;
         let prepared = self.shared.log.event();
-        let commit_ts = self.client.retry(&timestamp).await;
+        let commit_ts = self.wait_for_timestamp().await;
         self.client.retry(|| send(Some(commit_ts))).await;
         let observed = ObservedFlashback { version, start_ts, commit_ts, prepared };
         self.shared.lock().observed.flashbacks.push(observed);
         self.shared.note([Flashbacks], &self.shared.keys());
         self.release(version).await;
+    }
+
+    pub(super) async fn wait_for_timestamp(&self) -> Timestamp {
+        let timestamp = async || self.cluster.timestamp().await.map_err(|_| OpError::Refused);
+        self.client.retry(timestamp).await
     }
 
     /// Takes a timestamp in advance, less the offset, and holds it by a barrier, as TiDB does.

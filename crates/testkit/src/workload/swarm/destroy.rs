@@ -9,9 +9,19 @@ use std::ops::Range;
 use super::SwarmFeature::DestroyedRanges;
 use super::{BulkRequest, SwarmClient, key};
 use crate::check::log_replay::ObservedBulkChange;
-use crate::workload::OpError;
 
 impl SwarmClient {
+    /// Returns the keys that are not dropped, and keeps them from being destroyed.
+    pub(super) fn hold_live_keys(&self) -> Range<usize> {
+        let live = self.shared.live();
+        self.shared.lock().in_use.insert(self.client.number, live.clone());
+        live
+    }
+
+    pub(super) fn release_live_keys(&self) {
+        self.shared.lock().in_use.remove(&self.client.number);
+    }
+
     /// Drops keys at either end. At least half of all stay.
     pub(super) async fn drop_keys(&mut self) {
         self.pause(3_000).await;
@@ -29,8 +39,7 @@ impl SwarmClient {
         while self.shared.lock().in_use.values().any(|known| *known != live) {
             self.pause(50).await;
         }
-        let timestamp = async || self.cluster.timestamp().await.map_err(|_| OpError::Refused);
-        let dropped_ts = self.client.retry(timestamp).await;
+        let dropped_ts = self.wait_for_timestamp().await;
         while self.cluster.resolve_locks(dropped_ts).await.ok() != Some(dropped_ts) {
             self.pause(200).await;
         }

@@ -27,8 +27,7 @@ impl SwarmClient {
         let shared = self.shared.clone();
         let official = self.official_client();
         while !shared.is_stopped() {
-            let live = shared.live();
-            shared.lock().in_use.insert(self.client.number, live);
+            self.hold_live_keys();
             if let Some(client) = &official {
                 let only_reads = self.client.rng.happens(shared.features.reads);
                 let calls = self.draw_calls(if only_reads { &[Gets] } else { program::OFFICIAL });
@@ -55,7 +54,7 @@ impl SwarmClient {
                 self.run_once(&shared).await;
             }
             shared.note(take(&mut self.used), &take(&mut self.used_keys));
-            shared.lock().in_use.remove(&self.client.number);
+            self.release_live_keys();
             self.pause(shared.features.pause_ms_max).await;
         }
         self.commit_at_last().await;
@@ -64,7 +63,7 @@ impl SwarmClient {
     /// Repeats a transaction on the first and the last key until it commits.
     pub(super) async fn commit_at_last(&mut self) {
         let shared = self.shared.clone();
-        let live = shared.live();
+        let live = self.hold_live_keys();
         // A lock changes no value, which would hide a wrong one from the last reads.
         let calls = [live.start, live.end - 1].map(|number| Call::Lock(key(number)));
         let official = self.official_client();
@@ -74,7 +73,7 @@ impl SwarmClient {
                 None => self.run_with_retries(&shared, &calls).await,
             };
             if is_committed {
-                return;
+                return self.release_live_keys();
             }
             self.pause(500).await;
         }
