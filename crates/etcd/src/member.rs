@@ -525,14 +525,7 @@ impl EtcdMember {
 /// Returns the replica of a member's only region; unless `replica_read`, only that of the leader.
 pub fn local_replica(router: &Router, replica_read: bool) -> Option<Replica> {
     let peer = router.read_delegate(REGION)?.info();
-    let context = RequestContext {
-        store: router.store().get(),
-        region: REGION.get(),
-        peer: peer.peer.id.get(),
-        term: 0,
-        epoch: Some(peer.region.epoch),
-        replica_read,
-    };
+    let context = RequestContext { replica_read, ..RequestContext::to(&peer) };
     router.replica(&context).ok()
 }
 

@@ -53,6 +53,20 @@ pub struct RequestContext {
     pub replica_read: bool,
 }
 
+impl RequestContext {
+    /// Returns the context of a request to a local peer, which has to lead.
+    pub fn to(peer: &PeerInfo) -> Self {
+        Self {
+            store: peer.peer.store.get(),
+            region: peer.region.id.get(),
+            peer: peer.peer.id.get(),
+            term: 0,
+            epoch: Some(peer.region.epoch),
+            replica_read: false,
+        }
+    }
+}
+
 /// Router of requests to the replicas of this store. Clones share them.
 #[derive(Clone)]
 pub struct Router {
@@ -253,14 +267,7 @@ impl Router {
 
     /// Waits until a local replica has applied all that its group has acknowledged so far.
     pub async fn catch_up(&self, info: &PeerInfo) -> Result<(), RegionError> {
-        let context = RequestContext {
-            store: self.store().get(),
-            region: info.region.id.get(),
-            peer: info.peer.id.get(),
-            term: 0,
-            epoch: Some(info.region.epoch),
-            replica_read: true,
-        };
+        let context = RequestContext { replica_read: true, ..RequestContext::to(info) };
         self.replica(&context)?.read_view().await.map(drop)
     }
 

@@ -78,14 +78,7 @@ impl LeaderReplica {
 
     fn replica(&self) -> Result<Replica, LeadershipLost> {
         let status = self.slot.info();
-        let header = RequestContext {
-            store: self.router.store().get(),
-            region: REGION.get(),
-            peer: status.peer.id.get(),
-            term: 0,
-            epoch: Some(status.region.epoch),
-            replica_read: false,
-        };
+        let header = RequestContext::to(&status);
         self.router.replica(&header).map_err(|_| LeadershipLost)
     }
 }

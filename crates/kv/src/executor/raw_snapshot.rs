@@ -214,14 +214,7 @@ impl Executor {
     }
 
     async fn check_leader(&self, peer: &PeerInfo) -> Result<(), RegionError> {
-        let context = RequestContext {
-            store: peer.peer.store.get(),
-            region: peer.region.id.get(),
-            peer: peer.peer.id.get(),
-            term: 0,
-            epoch: Some(peer.region.epoch),
-            replica_read: false,
-        };
+        let context = RequestContext::to(peer);
         self.router().replica(&context)?.read_view().await?;
         // The view may have been confirmed in a later term.
         if self.router().replica(&context)?.term() == peer.term {

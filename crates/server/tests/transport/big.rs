@@ -165,14 +165,7 @@ impl RunningStore {
     /// Writes one key. Returns true once a majority has it.
     async fn write(&self) -> bool {
         let standing = self.router.regions().remove(0);
-        let header = RequestContext {
-            store: self.router.store().get(),
-            region: 2,
-            peer: standing.peer.id.get(),
-            term: 0,
-            epoch: Some(standing.region.epoch),
-            replica_read: false,
-        };
+        let header = RequestContext::to(&standing);
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, b"~", b"after all of it");
         let replica = self.router.replica(&header).unwrap();

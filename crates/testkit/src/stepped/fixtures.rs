@@ -63,14 +63,7 @@ pub fn find_peer(router: &Router, key: &str) -> Option<Arc<PeerInfo>> {
 
 /// Returns the context of a client request to this peer.
 pub fn context(info: &PeerInfo) -> RequestContext {
-    RequestContext {
-        store: info.peer.store.get(),
-        region: info.region.id.get(),
-        peer: info.peer.id.get(),
-        term: 0,
-        epoch: Some(info.region.epoch),
-        replica_read: false,
-    }
+    RequestContext::to(info)
 }
 
 /// Returns a batch with one pair in the default family.

@@ -432,14 +432,7 @@ impl InvariantChecker {
         if ts.is_zero() || self.stale_reads.get(&ts).is_some_and(|(first, _)| *first == store) {
             return;
         }
-        let context = RequestContext {
-            store: store.get(),
-            region: region.get(),
-            peer: status.peer.id.get(),
-            term: 0,
-            epoch: Some(status.region.epoch),
-            replica_read: true,
-        };
+        let context = RequestContext { replica_read: true, ..RequestContext::to(status) };
         let view = router.replica(&context).and_then(|replica| replica.stale_read_view(ts));
         let pairs = match view {
             Ok(view) => read_all_at(&*view.snapshot, ts),
