@@ -67,7 +67,7 @@ impl PeerFsm {
         self.split.size.on_scan_end(size);
         let Some(sum) = sum else { return };
         if self.node.is_leader() {
-            self.add_digest(self.peer.id, index, sum, tally)
+            self.add_digest(self.peer.id, index, sum, tally, out)
         } else {
             self.send_to_leader(ConsistencyMsg::Digest { index, sum }, out)
         }
@@ -79,16 +79,26 @@ impl PeerFsm {
         from: Peer,
         message: &ConsistencyMsg,
         tally: &ConsistencyStats,
+        out: &mut Outbox,
     ) {
         match message {
-            ConsistencyMsg::Digest { index, sum } => self.add_digest(from.id, *index, *sum, tally),
+            ConsistencyMsg::Digest { index, sum } => {
+                self.add_digest(from.id, *index, *sum, tally, out)
+            }
             ConsistencyMsg::Divergent => {
                 self.resync.divergent.insert(from.id, self.clock.ticks);
             }
         }
     }
 
-    fn add_digest(&mut self, peer: PeerId, index: Index, sum: u64, tally: &ConsistencyStats) {
+    fn add_digest(
+        &mut self,
+        peer: PeerId,
+        index: Index,
+        sum: u64,
+        tally: &ConsistencyStats,
+        out: &mut Outbox,
+    ) {
         let Some(record) = self.record.clone().filter(|_| self.node.is_leader()) else { return };
         let open =
             self.consistency_check.in_progress.as_mut().filter(|(expected, _)| *expected == index);
@@ -119,7 +129,7 @@ impl PeerFsm {
                     "replicas differ from the majority: replacing them"
                 );
                 self.resync.divergent.extend(wrong.iter().map(|it| (*it, self.clock.ticks)));
-                self.resync.outvoted = wrong;
+                self.tell_outvoted(&wrong, out);
             }
         }
     }

@@ -131,7 +131,6 @@ impl PeerFsm {
         self.repair
             .damaged
             .retain(|_, reported| now < *reported + DAMAGE_REPORT_TIMEOUTS * timeout);
-        self.tell_outvoted(out);
         self.advance_resync(timeout, out);
         if self.is_installing() || !self.is_unfit(self.peer.id) {
             return;
@@ -178,7 +177,7 @@ impl PeerFsm {
         } else {
             Content::Repair(Box::new(RepairMsg::Damaged))
         };
-        self.send_to_others(&report, out);
+        self.send_to_others(&report, out, |_| true);
         if self.node.is_leader() {
             let fit =
                 Vec::from_iter(self.others().map(|it| it.id).filter(|it| !self.is_unfit(*it)));
@@ -186,12 +185,8 @@ impl PeerFsm {
         }
     }
 
-    fn tell_outvoted(&mut self, out: &mut Outbox) {
-        let outvoted = std::mem::take(&mut self.resync.outvoted);
-        for to in self.others().filter(|it| outvoted.contains(&it.id) && self.may_send_patches()) {
-            let content = Content::Repair(Box::new(RepairMsg::Outvoted));
-            out.send_envelope(Envelope::new(self.region, self.peer, to, self.epoch(), content));
-        }
+    pub(super) fn tell_outvoted(&self, outvoted: &[PeerId], out: &mut Outbox) {
+        self.send_repair_message(RepairMsg::Outvoted, out, |to| outvoted.contains(&to));
     }
 
     fn request_patches(&mut self, timeout: u64, out: &mut Outbox) {
@@ -208,9 +203,7 @@ impl PeerFsm {
         };
         let ranges = repair.lost.iter().take_while(fits).cloned().collect();
         let request = PatchRequest { id: repair.id, gc_watermark: self.gc_watermark.get(), ranges };
-        if self.may_send_patches() {
-            self.send_to_others(&Content::Repair(Box::new(RepairMsg::Request(request))), out);
-        }
+        self.send_repair_message(RepairMsg::Request(request), out, |_| true);
     }
 
     fn apply_patches(&mut self, out: &mut Outbox) {
@@ -254,8 +247,24 @@ impl PeerFsm {
         members.filter(|member| member.id != self.peer.id).copied()
     }
 
-    fn send_to_others(&self, content: &Content, out: &mut Outbox) {
-        for to in self.others() {
+    fn send_repair_message(
+        &self,
+        message: RepairMsg,
+        out: &mut Outbox,
+        gets_it: impl Fn(PeerId) -> bool,
+    ) {
+        if self.may_send_patches() {
+            self.send_to_others(&Content::Repair(Box::new(message)), out, gets_it);
+        }
+    }
+
+    fn send_to_others(
+        &self,
+        content: &Content,
+        out: &mut Outbox,
+        gets_it: impl Fn(PeerId) -> bool,
+    ) {
+        for to in self.others().filter(|it| gets_it(it.id)) {
             out.send_envelope(Envelope::new(
                 self.region,
                 self.peer,

@@ -22,8 +22,6 @@ use crate::meta::node_id;
 pub(super) struct ResyncState {
     /// The members, each with the tick at which that was last found or reported.
     pub(super) divergent: BTreeMap<PeerId, u64>,
-    /// Members that a comparison has found divergent, until they are told.
-    pub(super) outvoted: Vec<PeerId>,
     /// Needed entry that the log of this replica has lost. Its applied data is right.
     pub(super) lost_entry: Option<Index>,
     running: Option<Box<Resync>>,

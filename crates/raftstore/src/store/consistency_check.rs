@@ -35,7 +35,7 @@ impl StoreLoop {
         let Envelope { region, from, to, .. } = envelope;
         let peer = self.peers.get_mut(region).filter(|it| it.peer().id == to.id);
         let Some(peer) = peer.filter(|it| !it.is_destroying()) else { return };
-        peer.on_consistency_message(*from, message, &self.regions.tally);
+        peer.on_consistency_message(*from, message, &self.regions.tally, &mut self.out);
         if peer.has_unfit_member() {
             self.peer_for_update(*region);
         }
