@@ -160,6 +160,11 @@ pub trait EngineSnapshot: Send + Sync {
         self.iter(cf, range, Order::Forward)
     }
 
+    /// Iterates forward without reading that cache either, which would hide damage.
+    fn iter_from_files(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
+        self.iter_uncached(cf, range)
+    }
+
     /// False if the family is certainly empty. Costs next to nothing.
     fn may_contain(&self, _cf: Cf) -> bool {
         true

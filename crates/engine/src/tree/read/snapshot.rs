@@ -143,6 +143,10 @@ impl EngineSnapshot for TreeSnapshot {
     fn iter_uncached(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
         self.scan(cf, range, Order::Forward, BlockReader::without_fill())
     }
+
+    fn iter_from_files(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
+        self.scan(cf, range, Order::Forward, BlockReader::uncached())
+    }
 }
 
 struct TreeIter {

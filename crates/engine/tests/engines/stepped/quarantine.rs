@@ -242,3 +242,15 @@ fn nothing_is_given_up_of_the_own_records_nor_in_the_format_of_version_4() {
         }
     }
 }
+
+#[test]
+fn a_scan_from_the_files_finds_damage_that_the_cache_hides() {
+    let tree = two_generations(Options { cache_bytes: 64 << 20, ..quarantining() });
+    let cached = tree.scan();
+    for file in tree.engine.client_files() {
+        flip_bit(&file, 10);
+    }
+    assert_eq!(tree.scan(), cached);
+    let first = tree.engine.snapshot().iter_from_files(Cf::Default, &KeyRange::ALL).next();
+    assert!(first.is_err_and(|error| error.is_damage()));
+}
