@@ -26,18 +26,16 @@ use kiva_raftlog::{Log, RegionLog};
 use crate::command::LogCommand;
 use crate::flashback::{FlashbackStep, apply_flashback_step};
 use crate::flaw::{StoreFlaw, StoreFlaws};
-use crate::gc_watermark::GcWatermark;
 use crate::limits::APPLY_BATCH_MAX;
 use crate::membership;
 use crate::merge::{self, apply_merge_step, check_can_split_or_merge};
 use crate::message::{
-    ApplyMsg, ApplyResult, EntryCompletions, EntryView, MemberChange, RegionChange,
+    ApplyMsg, ApplyResult, DuePatch, EntryCompletions, EntryView, MemberChange, RegionChange,
 };
 use crate::meta::{self, ApplyState, RegionRecord};
 use crate::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use crate::options::Options;
 use crate::proposal::{Completions, ProposalError};
-use crate::repair::Patch;
 use crate::repair::receiver::PatchReceiver;
 use crate::safe_ts::{LedRegion, SafeTs, SafeTsCandidate};
 use crate::split::{Split, apply_split};
@@ -172,9 +170,14 @@ impl ApplyLoop {
                         state_ring::leave(region, delegate, &mut self.batch);
                     }
                 }
-                ApplyMsg::Patch(region, patch, gc_watermark) => {
+                ApplyMsg::Patch(region, patch) => {
                     self.write_batch()?;
-                    self.apply_patch(region, &patch, &gc_watermark)?;
+                    // Like a snapshot, it may bring back what a step of GC takes for deleted.
+                    match patch.gc_watermark.unless_installing(|| self.apply_patch(region, &patch))
+                    {
+                        Some(written) => written?,
+                        None => applied.push(ApplyResult::PatchDeferred(region, patch)),
+                    }
                 }
                 ApplyMsg::ComputeSafeTs(fresh, led) => {
                     self.write_batch()?;
@@ -195,30 +198,21 @@ impl ApplyLoop {
     }
 
     /// Writes a patch, if it still fits. Otherwise the peer requests another.
-    fn apply_patch(
-        &self,
-        region: RegionId,
-        patch: &Patch,
-        gc_watermark: &GcWatermark,
-    ) -> Result<(), EngineError> {
+    fn apply_patch(&self, region: RegionId, due: &DuePatch) -> Result<(), EngineError> {
         let Some(ApplyDelegate { record, state, log, state_before_removal: None, .. }) =
             self.regions.get(&region)
         else {
             return Ok(());
         };
-        // Like a snapshot, it may bring back what a running step of GC takes for deleted.
-        let written = gc_watermark.unless_installing(|| {
-            let receiver = PatchReceiver {
-                record,
-                applied: state.applied,
-                log,
-                lost: self.engine.lost_ranges(),
-                gc_watermark: gc_watermark.get(),
-                flaws: self.flaws,
-            };
-            receiver.batch_for(patch).map(|batch| self.engine.write(&batch))
-        });
-        written.flatten().unwrap_or(Ok(()))
+        let receiver = PatchReceiver {
+            record,
+            applied: state.applied,
+            log,
+            lost: self.engine.lost_ranges(),
+            gc_watermark: due.gc_watermark.get(),
+            flaws: self.flaws,
+        };
+        receiver.batch_for(&due.patch).map_or(Ok(()), |batch| self.engine.write(&batch))
     }
 
     /// Asks the observer for the new safe timestamps.

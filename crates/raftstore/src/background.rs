@@ -44,6 +44,10 @@ impl BackgroundTask {
                 let filter = expiry_filter(entry_view.vanished_ms);
                 Ok(digest(region, &entry_view, filter, should_continue))
             }
+            Self::ReadRegion(region) => {
+                let read = compute_digest(&*engine.snapshot(), region, None, should_continue);
+                Ok(ApplyResult::RegionRead { region, is_intact: matches!(read, Ok(Some(_))) })
+            }
             Self::InstallSnapshot { record, last, file, gc_watermark, flaws } => {
                 if !flaws.has(StoreFlaw::SnapshotWithoutGcWatermark) {
                     gc_watermark.raise(file.meta().gc_watermark, engine)?;

@@ -92,7 +92,7 @@ pub fn compute_digest(
     for cf in DIGEST_ORDER {
         let mut found = FamilyDigest { cf, pairs: 0, bytes: 0, hash: 0 };
         let mut hash = Xxh3::new();
-        let mut pairs = view.iter_uncached(cf, &record.region.range);
+        let mut pairs = view.iter_from_files(cf, &record.region.range);
         while let Some((key, value)) = pairs.next()? {
             if !keep_reading(key.len() + value.len()) {
                 return Ok(None);

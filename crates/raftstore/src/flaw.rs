@@ -23,6 +23,8 @@ kiva_base::seeded_flaws! {
         ProposalMatchedByIndex,
         /// A patch for lost keys is written without the entries that were applied after it.
         PatchWithoutReplay,
+        /// A leader removes a replica without reading its own.
+        RemovalWithoutRead,
         /// A removed peer leaves no tombstone.
         NoTombstone,
         /// A peer that lost its log returns and votes.

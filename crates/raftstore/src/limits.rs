@@ -277,6 +277,9 @@ pub const PATCH_GC_MARGIN_MS: u64 = 5_000;
 /// that repeated answers leave room on a slow link.
 pub const PATCH_RETRY_TIMEOUTS_MAX: u64 = 8;
 
+/// Most election timeouts that a slow source gets for its next patch: enough for 0.5 Mbit/s.
+pub const PATCH_WAIT_TIMEOUTS_MAX: u64 = 40;
+
 /// Election timeouts for which a member's report of its damage holds. It repeats that in each.
 pub const DAMAGE_REPORT_TIMEOUTS: u64 = 3;
 

@@ -20,7 +20,8 @@ use kiva_raft::{Index, Receipt, Status};
 use kiva_raftlog::{LogBatch, Tombstone};
 
 pub use apply::{
-    ApplyMsg, ApplyResult, CreatePeer, EntryCompletions, EntryView, MemberChange, RegionChange,
+    ApplyMsg, ApplyResult, CreatePeer, DuePatch, EntryCompletions, EntryView, MemberChange,
+    RegionChange,
 };
 pub use background::{BackgroundTask, TaskQueue};
 
@@ -108,6 +109,13 @@ pub struct AdminRequest {
     pub command: AdminCommand,
     /// Answered when the change is applied, or when a transfer has started.
     pub waiter: oneshot::Sender<Result<(), ProposalError>>,
+}
+
+impl AdminRequest {
+    pub(crate) fn refuse(self, refusal: RegionError) {
+        // The caller may have stopped waiting.
+        let _ = self.waiter.send(Err(refusal.into()));
+    }
 }
 
 /// A request to split a region.

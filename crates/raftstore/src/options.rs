@@ -75,6 +75,8 @@ pub struct Options {
     /// Returns the first key that must stay in one region with the given stored key. Default: the
     /// key itself.
     pub boundary: fn(&Bytes) -> Bytes,
+    /// True if a leader reads its whole replica before it removes another. Default true.
+    pub reads_before_removal: bool,
     /// Seed of the random election timeouts.
     pub seed: u64,
     /// Seeded bugs for tests. Default: none.
@@ -93,6 +95,8 @@ impl Options {
             region_bounds: SizeBounds { max: unlimited, piece: unlimited },
             region_load_max: u64::MAX,
             hibernate_ticks: NEVER_TICKS,
+            // Only an administrator removes a member, and may stop it at once.
+            reads_before_removal: false,
             ..Self::new(seed)
         }
     }
@@ -125,6 +129,7 @@ impl Options {
             consistency_check_ticks: 1_200,
             expiry_filter: |_| None,
             boundary: Bytes::clone,
+            reads_before_removal: true,
             seed,
             flaws: StoreFlaws::NONE,
         }

@@ -27,6 +27,7 @@
 pub(crate) mod backlog;
 mod committed;
 mod consistency_check;
+mod copy_check;
 mod disk_stall;
 mod flaw;
 mod follower_read;
@@ -74,6 +75,7 @@ use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::snapshot::ReceivedSnapshot;
 use committed::IngestPhase;
 use consistency_check::ConsistencyCheck;
+use copy_check::CopyCheck;
 use disk_stall::DiskStallDetector;
 use follower_read::FollowerReads;
 use hibernate::IdleTracker;
@@ -129,6 +131,7 @@ pub(crate) struct PeerFsm {
     repair: RepairState,
     resync: ResyncState,
     voter_check: Option<Box<VoterCheck>>,
+    copy_check: Option<Box<CopyCheck>>,
     /// Received snapshot, until Raft accepts it or something newer.
     incoming_snapshot: Option<(EntryId, ReceivedSnapshot)>,
     snapshot_retries: SnapshotRetries,
@@ -386,6 +389,7 @@ impl PeerFsm {
             repair: RepairState::default(),
             resync: ResyncState::default(),
             voter_check: None,
+            copy_check: None,
             reads: PeerReads::new(options.seed),
             follower_reads: FollowerReads::default(),
             incoming_snapshot: None,
@@ -686,6 +690,8 @@ impl PeerFsm {
             ApplyResult::SplitFlushed(_)
             | ApplyResult::DigestComputed { .. }
             | ApplyResult::SplitChecked { .. }
+            | ApplyResult::PatchDeferred(..)
+            | ApplyResult::RegionRead { .. }
             | ApplyResult::SafeTsComputed { .. }
             | ApplyResult::NoResult
             | ApplyResult::MergeStepDone { .. }
@@ -773,6 +779,9 @@ impl PeerFsm {
         self.hot.proposals.abandon();
         self.reads.refuse_all(&gone);
         self.fail_split(&gone);
+        if let Some(check) = self.copy_check.take() {
+            check.request.refuse(gone.clone());
+        }
         self.cancel_voter_check(gone);
         out.apply.push(ApplyMsg::Remove(self.region));
     }

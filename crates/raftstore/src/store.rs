@@ -301,9 +301,7 @@ impl StoreLoop {
             }
             StoreMsg::Admin(region, admin) => match self.peer_for_update(region) {
                 Some(peer) => peer.admin(admin),
-                None => {
-                    let _ = admin.waiter.send(Err(region_not_found(region).into()));
-                }
+                None => admin.refuse(region_not_found(region)),
             },
             StoreMsg::Split(region, request) => {
                 let request = request.align_to_boundaries(self.options.boundary);
@@ -702,6 +700,8 @@ impl StoreLoop {
             | ApplyResult::Ingested { region, .. }
             | ApplyResult::DigestComputed { region, .. }
             | ApplyResult::SplitChecked { region, .. }
+            | ApplyResult::PatchDeferred(region, _)
+            | ApplyResult::RegionRead { region, .. }
             | ApplyResult::MergeStepDone { region, .. } => *region,
             ApplyResult::SnapshotInstalled { record, .. } => record.region.id,
             ApplyResult::SplitFlushed(_)
@@ -737,6 +737,11 @@ impl StoreLoop {
             }
             ApplyResult::SplitChecked { version, measured, .. } => {
                 peer.on_split_checked(version, measured);
+                peer.mark_dirty(&mut self.dirty);
+            }
+            ApplyResult::PatchDeferred(_, patch) => peer.on_patch_deferred(*patch),
+            ApplyResult::RegionRead { is_intact, .. } => {
+                peer.on_region_read(is_intact);
                 peer.mark_dirty(&mut self.dirty);
             }
             ApplyResult::MergeStepDone { merge_id, .. } => {

@@ -3,10 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use kiva_base::{IgnorePoison, KeyRange, RangeSet};
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
 use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Op, Size, WriteBatch,
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Iter, LostRange, Op, Order, Size,
+    WriteBatch,
 };
 
 /// Memory engine under the control of a test. A clone is another handle to the same engine.
@@ -29,6 +31,7 @@ struct EngineControls {
     failing_operation: AtomicU64,
     is_stalled: AtomicBool,
     lost: Mutex<Vec<LostRange>>,
+    unreadable: Mutex<Option<(Cf, KeyRange)>>,
 }
 
 /// Call of a [watched](TestEngine::watched) engine.
@@ -89,6 +92,11 @@ impl TestEngine {
         self.controls.lost.lock().ignore_poison().push(LostRange { cf, range, path: "7".into() });
     }
 
+    /// Lets the reads of some keys fail in later snapshots, without reporting them as lost.
+    pub fn set_unreadable(&self, keys: Option<(Cf, KeyRange)>) {
+        *self.controls.unreadable.lock().ignore_poison() = keys;
+    }
+
     fn forget_lost(&self, batch: &WriteBatch) {
         let mut all = self.controls.lost.lock().ignore_poison();
         for lost in std::mem::take(&mut *all) {
@@ -134,7 +142,10 @@ impl Engine for TestEngine {
         self.report(EngineCall::BeforeSnapshot);
         let snapshot = self.memory.snapshot();
         self.report(EngineCall::AfterSnapshot);
-        snapshot
+        match self.controls.unreadable.lock().ignore_poison().clone() {
+            Some((cf, keys)) => Arc::new(DamagedSnapshot { snapshot, cf, keys }),
+            None => snapshot,
+        }
     }
 
     fn durable_snapshot(&self) -> Option<Arc<dyn EngineSnapshot>> {
@@ -180,4 +191,39 @@ impl Engine for TestEngine {
     fn write_pressure(&self) -> f64 {
         self.memory.write_pressure()
     }
+}
+
+/// Snapshot in which some keys cannot be read.
+struct DamagedSnapshot {
+    snapshot: Arc<dyn EngineSnapshot>,
+    cf: Cf,
+    keys: KeyRange,
+}
+
+struct FailingIter;
+
+impl EngineSnapshot for DamagedSnapshot {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if cf == self.cf && self.keys.contains(key) {
+            return Err(damage());
+        }
+        self.snapshot.get(cf, key)
+    }
+
+    fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
+        if cf == self.cf && self.keys.overlaps(range) {
+            return Box::new(FailingIter);
+        }
+        self.snapshot.iter(cf, range, order)
+    }
+}
+
+impl Iter for FailingIter {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        Err(damage())
+    }
+}
+
+fn damage() -> EngineError {
+    EngineError::Damaged { path: "7".into(), reason: "a checksum does not match".into() }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kiva_base::{KeyRange, RegionId, Timestamp};
+use kiva_base::{KeyRange, PeerId, RegionId, Timestamp};
 use kiva_engine::{EngineSnapshot, Size};
 use kiva_raft::{Entries, Index};
 use smallvec::SmallVec;
@@ -35,10 +35,18 @@ pub enum ApplyMsg {
     Remove(RegionId),
     /// Leaves the apply state of a region to an ingestion, until the region is registered again.
     Pause(RegionId),
-    /// Replaces lost ranges by a patch, whose entry is applied.
-    Patch(RegionId, Box<Patch>, Arc<GcWatermark>),
+    /// Replaces lost ranges by a patch.
+    Patch(RegionId, Box<DuePatch>),
     /// Computes the safe timestamps of these regions, led by this store, from a fresh timestamp.
     ComputeSafeTs(Timestamp, Vec<LedRegion>),
+}
+
+/// Patch whose entry is applied.
+#[derive(Debug)]
+pub struct DuePatch {
+    pub(crate) from: PeerId,
+    pub(crate) patch: Patch,
+    pub(crate) gc_watermark: Arc<GcWatermark>,
 }
 
 /// Completions by entry index. Usually there is one entry.
@@ -99,6 +107,15 @@ pub enum ApplyResult {
         sum: u64,
         /// Size of the data.
         size: Size,
+    },
+    /// A patch could not be written at this moment.
+    PatchDeferred(RegionId, Box<DuePatch>),
+    /// Outcome of [`ReadRegion`](super::BackgroundTask::ReadRegion).
+    RegionRead {
+        /// The region.
+        region: RegionId,
+        /// True if all its data is readable.
+        is_intact: bool,
     },
     /// The data of a destroyed peer is deleted.
     PeerDestroyed {

@@ -85,6 +85,8 @@ pub enum BackgroundTask {
         /// See [`Options::expiry_filter`](crate::options::Options::expiry_filter).
         expiry_filter: fn(u64) -> Option<Box<dyn DigestFilter>>,
     },
+    /// Reads all data of a region from the disk, to prove that it is intact.
+    ReadRegion(RegionId),
     /// Answers a request for lost keys, in this envelope.
     ReadPatch(PatchRequest, Box<Envelope>),
     /// Raises the GC watermark to that of a patch.
@@ -138,7 +140,9 @@ impl BackgroundTask {
             | Self::DestroyPeer { .. }
             | Self::ClearUnownedDamage
             | Self::Rebuild { .. } => TaskQueue::Data,
-            Self::ComputeDigest { .. } | Self::CheckSplit { .. } => TaskQueue::LowPriority,
+            Self::ComputeDigest { .. } | Self::CheckSplit { .. } | Self::ReadRegion(_) => {
+                TaskQueue::LowPriority
+            }
             Self::FetchLog(_) => TaskQueue::LogFetch,
         }
     }

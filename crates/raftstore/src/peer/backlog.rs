@@ -110,14 +110,21 @@ impl PeerFsm {
         let truncated = self.hot.state.truncated.index;
         let applied = self.hot.state.applied.index;
         let status = self.node.status();
+        // A leader that has lost keys can send no snapshot, and the replica that is away may have
+        // their last good copy. Only the size of the log bounds it then.
+        let (silence_max, entries_max) = if self.awaits_patch() {
+            (u32::MAX, u64::MAX)
+        } else {
+            (LOG_RETENTION_TICKS, options.log_entries_max)
+        };
         let slowest = status
             .progress
             .iter()
-            .filter(|progress| progress.silence < LOG_RETENTION_TICKS)
+            .filter(|progress| progress.silence < silence_max)
             .map(|progress| progress.matched.max(truncated))
             .filter(|matched| !self.is_too_far_behind(*matched, applied, log, options))
             .fold(applied, Ord::min);
-        let upto = slowest.max(Index(applied.0.saturating_sub(options.log_entries_max)));
+        let upto = slowest.max(Index(applied.0.saturating_sub(entries_max)));
         if upto.since(truncated) < options.log_entries_max.min(COMPACT_ENTRIES_MIN)
             && !log.region(self.region).exceeds(truncated, upto, COMPACT_BYTES_MIN)
         {

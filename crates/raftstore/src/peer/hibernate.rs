@@ -109,6 +109,7 @@ impl PeerFsm {
             && self.is_idle()
             && self.split.is_idle()
             && self.voter_check.is_none()
+            && self.copy_check.is_none()
             && !self.has_unfit_member()
             && (!self.node.is_leader() || self.are_removals_durable());
         if !can_hibernate || self.node.quiesce().is_err() {

@@ -30,6 +30,7 @@ impl PeerFsm {
             self.advance_split(options, out);
             self.advance_merge(out);
             self.advance_repair(options, out);
+            self.advance_copy_check(options, out);
             self.advance_voter_check(options);
         }
         self.propose_pending_writes();

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kiva_base::{Feature, KeyRange, Peer, PeerId, PeerRole, RegionError};
+use kiva_base::{Feature, KeyRange, Peer, PeerId, PeerRole};
 use kiva_engine::{Cf, LostRange};
-use kiva_raft::Index;
 
 use super::PeerFsm;
 use super::committed::IngestPhase;
-use crate::command::PeerChange;
 use crate::consistency_check::ConsistencyMsg;
-use crate::limits::{DAMAGE_REPORT_TIMEOUTS, PATCH_BYTES, PATCH_RETRY_TIMEOUTS_MAX};
-use crate::message::{ApplyMsg, BackgroundTask, Outbox};
-use crate::meta::{load_cluster_version, node_id};
+use crate::limits::{
+    DAMAGE_REPORT_TIMEOUTS, PATCH_BYTES, PATCH_RETRY_TIMEOUTS_MAX, PATCH_WAIT_TIMEOUTS_MAX,
+};
+use crate::message::{ApplyMsg, BackgroundTask, DuePatch, Outbox};
+use crate::meta::load_cluster_version;
 use crate::options::Options;
 use crate::repair::{Patch, PatchRequest, RepairMsg};
 use crate::transport::{Content, Envelope};
@@ -40,6 +40,11 @@ struct Repair {
     patches: BTreeMap<PeerId, Patch>,
     /// Members that have none of the ranges.
     without_copy: BTreeSet<PeerId>,
+    /// Sender of the last patch that went to the apply loop.
+    source: Option<PeerId>,
+    /// Sender of the previous part, with the ticks that it took. It alone gets the first request,
+    /// and time to answer: the same part from several members would crowd out a slow link.
+    previous: Option<(PeerId, u64)>,
 }
 
 impl PeerFsm {
@@ -71,7 +76,9 @@ impl PeerFsm {
             _ => {}
         }
         self.read_delegate.set_beyond_repair(false);
-        let repair = Repair { id: self.clock.ticks, lost, ..Repair::default() };
+        let id = self.clock.ticks;
+        let previous = self.repair.own.take().and_then(|it| Some((it.source?, id - it.id)));
+        let repair = Repair { id, lost, previous, ..Repair::default() };
         self.repair.own = (!repair.lost.is_empty()).then(|| Box::new(repair));
     }
 
@@ -86,7 +93,7 @@ impl PeerFsm {
         let is_member = self.others().any(|it| it.id == from.id);
         match (message, self.repair.own.as_mut().filter(|_| is_member)) {
             (RepairMsg::Damaged, _) => _ = self.repair.damaged.insert(from.id, self.clock.ticks),
-            (RepairMsg::Outvoted, _) => {
+            (RepairMsg::Outvoted, _) if is_member => {
                 _ = self.resync.divergent.insert(self.peer.id, self.clock.ticks)
             }
             (RepairMsg::Request(request), _) => {
@@ -112,9 +119,12 @@ impl PeerFsm {
                 ));
             }
             (RepairMsg::NoCopy(id), Some(repair)) if *id == repair.id => {
-                repair.without_copy.insert(from.id);
+                // It may be the only one that was asked.
+                if repair.without_copy.insert(from.id) {
+                    repair.next_request = self.clock.ticks;
+                }
             }
-            (RepairMsg::Patch(_) | RepairMsg::NoCopy(_), _) => {}
+            (RepairMsg::Patch(_) | RepairMsg::NoCopy(_) | RepairMsg::Outvoted, _) => {}
         }
     }
 
@@ -144,27 +154,9 @@ impl PeerFsm {
         self.check_beyond_repair();
     }
 
-    /// Refuses the removal of a replica with data while this leader is unfit: that one may have the
-    /// last good copy of a key.
-    pub(super) fn check_keeps_copies(&self, changes: &[PeerChange]) -> Result<(), RegionError> {
-        if !self.is_unfit(self.peer.id) {
-            return Ok(());
-        }
-        let progress = self.node.status().progress;
-        let is_empty_learner = |peer: &Peer| {
-            let known = progress.iter().find(|it| it.id == node_id(peer.id));
-            peer.role == PeerRole::Learner
-                && known.is_some_and(|it| it.is_active && it.matched == Index::ZERO)
-        };
-        if changes
-            .iter()
-            .any(|it| matches!(it, PeerChange::Remove(peer) if !is_empty_learner(peer)))
-        {
-            let reason =
-                format!("region {} keeps its replicas until its damage is repaired", self.region);
-            return Err(RegionError::Other(reason));
-        }
-        Ok(())
+    /// Returns true while this replica has lost keys that another one may have.
+    pub(super) fn awaits_patch(&self) -> bool {
+        self.repair.own.is_some() && !self.read_delegate.is_beyond_repair()
     }
 
     /// Reports this replica as unfit, and transfers its lead. All members are told: the next leader
@@ -194,8 +186,12 @@ impl PeerFsm {
         let Some(repair) = self.repair.own.as_mut().filter(|it| now >= it.next_request) else {
             return;
         };
-        repair.next_request =
-            now + (now - repair.id).clamp(timeout, PATCH_RETRY_TIMEOUTS_MAX * timeout);
+        let previous = repair.previous.take();
+        let pause = match previous {
+            Some((_, took)) => (2 * took).min(PATCH_WAIT_TIMEOUTS_MAX * timeout),
+            None => (now - repair.id).min(PATCH_RETRY_TIMEOUTS_MAX * timeout),
+        };
+        repair.next_request = now + pause.max(timeout);
         let mut size = 0;
         let fits = |range: &&(Cf, KeyRange)| {
             size += PatchRequest::size_of(range);
@@ -203,7 +199,8 @@ impl PeerFsm {
         };
         let ranges = repair.lost.iter().take_while(fits).cloned().collect();
         let request = PatchRequest { id: repair.id, gc_watermark: self.gc_watermark.get(), ranges };
-        self.send_repair_message(RepairMsg::Request(request), out, |_| true);
+        let is_asked = |member| previous.is_none_or(|(source, _)| member == source);
+        self.send_repair_message(RepairMsg::Request(request), out, is_asked);
     }
 
     fn apply_patches(&mut self, out: &mut Outbox) {
@@ -217,12 +214,17 @@ impl PeerFsm {
             patch.applied <= self.hot.state.applied.index
                 && patch.gc_watermark <= self.gc_watermark.get()
         };
-        for (_, patch) in repair.patches.extract_if(.., is_due) {
-            out.apply.push(ApplyMsg::Patch(
-                self.region,
-                Box::new(patch),
-                self.gc_watermark.clone(),
-            ));
+        for (from, patch) in repair.patches.extract_if(.., is_due) {
+            repair.source = Some(from);
+            let patch = DuePatch { from, patch, gc_watermark: self.gc_watermark.clone() };
+            out.apply.push(ApplyMsg::Patch(self.region, Box::new(patch)));
+        }
+    }
+
+    /// Keeps a patch that had to give way to GC or a snapshot, for the next tick.
+    pub(crate) fn on_patch_deferred(&mut self, DuePatch { from, patch, .. }: DuePatch) {
+        if let Some(repair) = &mut self.repair.own {
+            repair.patches.entry(from).or_insert(patch);
         }
     }
 

@@ -30,14 +30,10 @@ pub(super) struct VoterCheck {
 
 impl PeerFsm {
     /// Executes a request, or holds it back if it changes the voters.
-    pub(crate) fn admin(&mut self, request: AdminRequest) {
+    pub(super) fn check_voters(&mut self, request: AdminRequest) {
         let Some(voters) = self.voters_after(&request) else { return self.execute_admin(request) };
-        if self.voter_check.is_some() {
-            let reason = format!("region {} has another membership change pending", self.region);
-            return refuse(request, RegionError::Other(reason));
-        }
         let Some(round) = self.node.request_heartbeat() else {
-            return refuse(request, self.not_leader());
+            return request.refuse(self.not_leader());
         };
         let term = self.node.term();
         let since = self.clock.ticks;
@@ -74,7 +70,7 @@ impl PeerFsm {
     /// Refuses the held request, if there is one.
     pub(super) fn cancel_voter_check(&mut self, refusal: RegionError) {
         if let Some(check) = self.voter_check.take() {
-            refuse(check.request, refusal);
+            check.request.refuse(refusal);
         }
     }
 
@@ -89,9 +85,4 @@ impl PeerFsm {
         let after = before.changed(&MembershipChange::new(changes.to_raft(), Bytes::new())).ok()?;
         (after.voters() != before.voters()).then(|| after.voters().to_vec())
     }
-}
-
-fn refuse(request: AdminRequest, refusal: RegionError) {
-    // The caller may have stopped waiting.
-    let _ = request.waiter.send(Err(refusal.into()));
 }

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raftlog::disk::{Disk, OpenMode};
+use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
 use kiva_raftstore::options::Options;
-use kiva_testkit::stepped::{TestCluster, put_batch};
+use kiva_testkit::stepped::{TestCluster, peer, put_batch};
 
 /// Creates one region on this many stores, with frequent consistency checks. The first store leads,
 /// and all have a key.
@@ -154,6 +155,19 @@ fn a_replica_that_has_lost_an_entry_it_needs_is_replaced() {
         assert_ne!(cluster.leader(), Some(damaged));
         assert_whole(&mut cluster);
         assert_eq!(cluster.stored_value(damaged, "b").as_deref(), Some("needle"));
+    }
+}
+
+/// The manual's remedy: the other replica is no majority, so it can send no snapshot in place.
+#[test]
+fn one_of_two_replicas_that_has_lost_an_entry_can_be_removed() {
+    for (damaged, whole) in [(1, 2), (2, 1)] {
+        let mut cluster = cluster(2);
+        damage_log(&mut cluster, damaged);
+        cluster.tick(200);
+        cluster.change_peer(PeerChange::Remove(peer(damaged))).expect("both acknowledge it");
+        cluster.put(whole, "d", "4").expect("it leads alone");
+        assert_eq!(cluster.stored_value(whole, "b").as_deref(), Some("needle"));
     }
 }
 

@@ -1,12 +1,15 @@
 //! Replicas fetch the ranges that they have lost from each other.
 
+use std::sync::mpsc;
+
 use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_raftstore::command::PeerChange;
-use kiva_raftstore::limits::PATCH_BYTES;
+use kiva_raftstore::limits::{LOG_RETENTION_TICKS, PATCH_BYTES};
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::meta::raise_cluster_version;
 use kiva_raftstore::options::Options;
+use kiva_raftstore::repair::RepairMsg;
 use kiva_raftstore::transport::Content;
 use kiva_testkit::stepped::{REGION, TestCluster, is_snapshot, peer, put_batch, region_id};
 
@@ -182,6 +185,73 @@ fn an_older_cluster_sends_a_snapshot_instead() {
     assert!(!cluster.sent.iter().any(|it| matches!(it.content, Content::Repair(_))));
 }
 
+#[test]
+fn a_leader_with_unnoticed_damage_removes_no_replica() {
+    let mut cluster = cluster(ClusterVersion::CURRENT);
+    cluster.stores[&1].engine.set_unreadable(Some((Cf::Default, KeyRange::prefix("b"))));
+    let refusal = cluster.change_peer(PeerChange::Remove(peer(3))).unwrap_err();
+    assert!(refusal.to_string().contains("keeps its replicas"), "{refusal}");
+    cluster.stores[&1].engine.set_unreadable(None);
+    cluster.change_peer(PeerChange::Remove(peer(3))).expect("the leader is whole");
+}
+
+#[test]
+fn the_log_is_kept_for_a_replica_that_is_away_with_the_last_copy() {
+    let mut cluster = cluster(ClusterVersion::CURRENT);
+    cluster.isolate(3);
+    lose(&cluster, 1, "a");
+    lose(&cluster, 2, "a");
+    cluster.tick(50);
+    let leader = cluster.leader().expect("two are a majority");
+    for _ in 0..100 {
+        cluster.put(leader, "b", "2").expect("it leads");
+    }
+    let last = cluster.status(leader).raft.last;
+    cluster.tick(LOG_RETENTION_TICKS + 100);
+    cluster.heal();
+    cluster.tick(300);
+    assert!((1..=3).all(|store| cluster.stored_value(store, "a").as_deref() == Some("1")));
+    assert!(cluster.status(leader).state.truncated.index >= last, "the log shrinks again");
+}
+
+#[test]
+fn a_patch_waits_for_a_step_of_garbage_collection() {
+    let mut cluster = cluster(ClusterVersion::CURRENT);
+    lose(&cluster, 2, "a");
+    cluster.router(2).gc_watermark().unless_installing(|| cluster.tick(5));
+    assert_eq!(cluster.stored_value(2, "a"), None);
+    cluster.isolate(2);
+    cluster.tick(2);
+    assert_eq!(cluster.stored_value(2, "a").as_deref(), Some("1"));
+}
+
+/// The link carries a patch in 2.5 s, which is about 3 Mbit/s.
+#[test]
+fn a_slow_link_carries_few_patches_twice() {
+    const PARTS: usize = 20;
+    let mut cluster = cluster(ClusterVersion::CURRENT);
+    for store in cluster.stores.values() {
+        for number in 0..PARTS {
+            store.engine.write(&put_batch(&format!("b{number}"), &vec![7; PATCH_BYTES])).unwrap();
+        }
+    }
+    let (link, in_transit) = mpsc::channel();
+    cluster.message_filter = Box::new(move |envelope| match &envelope.content {
+        Content::Repair(it) if matches!(**it, RepairMsg::Patch(_)) => {
+            link.send(envelope.clone()).unwrap();
+            false
+        }
+        _ => true,
+    });
+    lose(&cluster, 2, "b");
+    for _ in 0..2 * PARTS {
+        cluster.tick(50);
+        cluster.stores[&2].opened.inbox.deliver(in_transit.try_recv());
+    }
+    assert_eq!(cluster.stores[&2].engine.lost_ranges(), []);
+}
+
 kiva_testkit::witnesses! {
+    StoreFlaw::RemovalWithoutRead => a_leader_with_unnoticed_damage_removes_no_replica,
     StoreFlaw::PatchWithoutReplay => a_patch_is_brought_to_the_applied_index_of_its_receiver,
 }

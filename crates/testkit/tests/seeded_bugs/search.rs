@@ -124,7 +124,8 @@ fn every_seeded_bug_of_stores_is_found() {
         StoreFlaw::DeadStoreIgnored,
         StoreFlaw::SplitReportedLate,
         StoreFlaw::LeaderMemoryLost,
-        // `swarm` finds it too, but only on the tree.
+        // `swarm` finds these too, but only on the tree.
+        StoreFlaw::RemovalWithoutRead,
         StoreFlaw::PatchWithoutReplay,
     ];
     let flaws = StoreFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));

@@ -1,9 +1,10 @@
 //! Flipped bits and failed reads in the files of the engines.
 //!
 //! Any store may be damaged at any time, but a flip is taken back if another store has lost the
-//! same keys. So each key keeps a good copy, unless a step of Kiva takes it.
+//! same keys, or if their other voters are leaving already. So each key keeps a good copy, unless a
+//! later step of Kiva takes it.
 
-use kiva_base::{KeyRange, RangeSet, Timestamp};
+use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::meta::load_regions;
 use kiva_raftstore::repair::widen;
@@ -14,6 +15,8 @@ use crate::sim::SimContext;
 
 /// Data of one store.
 struct StoredCopy {
+    store: StoreId,
+    records: Vec<Region>,
     regions: RangeSet,
     /// Parts of them that cannot be read, whether or not the store knows that.
     lost: Vec<(Cf, KeyRange)>,
@@ -23,13 +26,14 @@ impl StoredCopy {
     fn of(machine: &Machine) -> Self {
         let engine = &machine.dir.engine;
         let records = engine.inspect(|| load_regions(&*engine.snapshot())).expect("is intact");
-        let regions = RangeSet::from_iter(records.into_iter().map(|(it, _)| it.region.range));
+        let records = Vec::from_iter(records.into_iter().map(|(it, _)| it.region));
+        let regions = RangeSet::from_iter(records.iter().map(|it| it.range.clone()));
         let mut lost = Vec::new();
         for it in engine.unreadable_ranges() {
             let whole_keys = regions.within(&widen(it.cf, &it.range, Timestamp::MAX));
             lost.extend(whole_keys.ranges().iter().map(|range| (it.cf, range.clone())));
         }
-        Self { regions, lost }
+        Self { store: machine.dir.id, records, regions, lost }
     }
 
     fn lost_in(&self, cf: Cf) -> RangeSet {
@@ -51,7 +55,12 @@ impl SimCluster {
         let is_lost_twice = |(cf, range): &(Cf, KeyRange)| {
             others.iter().any(|it| !it.lost_in(*cf).within(range).is_empty())
         };
-        if !has_copies || own.lost.iter().any(is_lost_twice) {
+        let mut regions = others.iter().chain([&own]).flat_map(|it| &it.records);
+        let has_sources = regions.all(|region| {
+            !own.lost.iter().any(|(_, range)| range.overlaps(&region.range))
+                || region.peers.iter().any(|peer| self.stays_source(region, peer, &others))
+        });
+        if !has_copies || !has_sources || own.lost.iter().any(is_lost_twice) {
             return bit.flip();
         }
         self.trace(
@@ -62,6 +71,15 @@ impl SimCluster {
         self.count("damaged files", 1);
         let damaged = others.iter().chain([&own]).filter(|it| !it.lost.is_empty()).count();
         self.count("times with three damaged stores", u64::from(damaged >= 3));
+    }
+
+    /// Returns true for a voter with one of these copies, whose removal has not begun.
+    fn stays_source(&self, region: &Region, peer: &Peer, copies: &[StoredCopy]) -> bool {
+        let mut stored =
+            copies.iter().filter(|it| it.store == peer.store).flat_map(|it| &it.records);
+        peer.role == PeerRole::Voter
+            && !self.placement.is_changing(region, peer)
+            && stored.any(|it| it.peers.contains(peer))
     }
 
     /// Lets the next reads of some stores fail, or ends that.

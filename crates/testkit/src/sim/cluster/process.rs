@@ -345,6 +345,7 @@ impl StoreProcess {
                     self.counted.push("log fetches");
                     "starts fetching entries"
                 }
+                BackgroundTask::ReadRegion(_) => "starts reading a region before a removal",
                 BackgroundTask::ReadPatch(..) => "starts reading a patch",
                 BackgroundTask::RaiseGcWatermark(..) => {
                     self.counted.push("patches");
@@ -485,6 +486,8 @@ impl StoreProcess {
                 "notified the store loop"
             }
             ApplyResult::SplitChecked { .. }
+            | ApplyResult::PatchDeferred(..)
+            | ApplyResult::RegionRead { .. }
             | ApplyResult::DigestComputed { .. }
             | ApplyResult::Entries { .. }
             | ApplyResult::SafeTsComputed { .. }

@@ -29,8 +29,11 @@ pub(super) struct RandomPlacement {
     goals: BTreeMap<RegionId, RegionGoals>,
     /// Number of voters below which no region may shrink.
     voters_min: usize,
-    /// True if every change must leave two voters with data, because one may be damaged.
-    keeps_two_copies: bool,
+    /// True if a demotion must leave two voters with data: a damaged one alone would compact the
+    /// log that the others need.
+    keeps_two_voters: bool,
+    /// Peers that a command has named, with its configuration version.
+    changing: BTreeMap<PeerId, u64>,
     /// Regions that were merged into others.
     merged: BTreeSet<RegionId>,
 }
@@ -60,8 +63,13 @@ pub(super) enum PlacementGoal {
 }
 
 impl RandomPlacement {
-    pub(super) fn new(voters_min: usize, keeps_two_copies: bool) -> Self {
-        Self { voters_min, keeps_two_copies, ..Self::default() }
+    pub(super) fn new(voters_min: usize, keeps_two_voters: bool) -> Self {
+        Self { voters_min, keeps_two_voters, ..Self::default() }
+    }
+
+    /// Returns true if a change of this peer may be under way.
+    pub(super) fn is_changing(&self, region: &Region, peer: &Peer) -> bool {
+        self.changing.get(&peer.id).is_some_and(|asked| *asked >= region.epoch.conf_ver)
     }
 
     pub(super) fn has_goals(&self) -> bool {
@@ -376,8 +384,13 @@ impl RandomPlacement {
                         && known.pending.iter().all(|it| it.id != peer.id)
                         && !changes.iter().any(changes_it)
                 };
-                let is_risky =
-                    self.keeps_two_copies && record.region.peers.iter().filter(is_copy).count() < 2;
+                let is_demotion = |change: &PeerChange| matches!(change, PeerChange::Add(it) if it.role == PeerRole::Learner && record.region.peers.iter().any(|peer| peer.id == it.id));
+                let is_risky = self.keeps_two_voters
+                    && changes.iter().any(is_demotion)
+                    && record.region.peers.iter().filter(is_copy).count() < 2;
+                for PeerChange::Add(peer) | PeerChange::Remove(peer) in changes {
+                    self.changing.insert(peer.id, epoch.conf_ver);
+                }
                 let changes = changes.clone();
                 (!is_pending && !is_risky).then_some(PlacementCommand::ChangePeers {
                     region,
