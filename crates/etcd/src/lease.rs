@@ -92,7 +92,16 @@ impl LeaseTable {
         self.by_deadline.first().filter(|(deadline, _)| *deadline <= at).map(|(_, id)| *id)
     }
 
-    fn insert(&mut self, id: i64, ttl: i64, deadline: Moment) {
+    /// Removes the first expired lease, and returns its id and TTL.
+    pub(crate) fn take_expired(&mut self, at: Moment) -> Option<(i64, i64)> {
+        let id = self.first_expired(at)?;
+        let (ttl, _) = self.get(id)?;
+        self.remove(id);
+        Some((id, ttl))
+    }
+
+    /// Adds a lease that the table lacks.
+    pub(crate) fn insert(&mut self, id: i64, ttl: i64, deadline: Moment) {
         self.by_id.insert(id, (ttl, deadline));
         self.by_deadline.insert((deadline, id));
     }

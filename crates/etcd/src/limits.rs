@@ -59,6 +59,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 pub const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before a request looks for the leader again.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Pause before an expiry or a sweep that has met unreadable data is tried again.
+pub const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 /// Interval of checks for expired leases and installed snapshots.
 pub const TICK: Duration = Duration::from_millis(100);
 /// Gap between two checks for expired leases from which the leader counts as stalled.

@@ -10,6 +10,7 @@
 //! - Replies are sent after the whole batch is applied: each may depend on an earlier command.
 //! - After a failed proposal the memory of the leader is loaded again, behind a barrier.
 
+mod background;
 mod commands;
 mod follow;
 mod overlay;
@@ -27,14 +28,13 @@ use self::pipeline::{BatchPipeline, PendingReplies, answer, to_etcd_error};
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::follow::rules::check_serving;
 use crate::limits::{BATCH_SIZE, ENTRY_SIZE};
 use crate::member::EtcdMember;
-use crate::pb::{AlarmType, AuthState, GroupState, Reply};
+use crate::pb::{AuthState, GroupState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
 use crate::records::META;
 use crate::validate::refuse_if;
-use crate::view::{MvccView, has_alarm};
+use crate::view::MvccView;
 
 /// Bits of a lease id below the milliseconds at which its leader took over.
 const LEASE_COUNTER_BITS: u32 = 20;
@@ -45,6 +45,8 @@ struct Sequencer<'a> {
     term: RaftTerm,
     auth: AuthState,
     last_lease: i64,
+    /// Time from which compacted history is deleted again, after a failure.
+    next_sweep: Moment,
     throttle: WriteThrottle,
     pipeline: BatchPipeline<'a>,
 }
@@ -79,6 +81,7 @@ impl<'a> Sequencer<'a> {
             term,
             auth: AuthState::default(),
             last_lease,
+            next_sweep: Moment::default(),
             throttle: WriteThrottle::new(RATE_MIN),
             pipeline: BatchPipeline::new(member),
         };
@@ -142,7 +145,7 @@ impl<'a> Sequencer<'a> {
         mut draft: Draft,
         replies: &mut PendingReplies,
     ) -> EtcdResult<Option<WriteBatch>> {
-        self.add_background_work(&mut draft)?;
+        self.add_background_work(&mut draft);
         if !draft.has_writes() {
             return Ok(None);
         }
@@ -169,39 +172,6 @@ impl<'a> Sequencer<'a> {
             self.pipeline.is_unannounced = true;
         }
         Ok(None)
-    }
-
-    /// Revokes expired leases and deletes compacted history, a part at a time.
-    fn add_background_work(&self, draft: &mut Draft) -> EtcdResult<()> {
-        let member = self.member;
-        let at = member.leases().expiry_time(member.clock.now());
-        // Before a takeover, and after one by another cluster, revisions are created elsewhere.
-        let is_frozen =
-            check_serving(&draft.state).is_err() || has_alarm(&draft.state, AlarmType::Corrupt);
-        let at = if is_frozen { Moment::default() } else { at };
-        // Many leases may expire at once, and must not hold up the commands for long.
-        let size_max = draft.size() + BATCH_SIZE / 8;
-        let take_expired = || {
-            // Under one lock, because a renewal may arrive at any time.
-            let mut leases = member.leases();
-            leases.first_expired(at).inspect(|lease| leases.remove(*lease))
-        };
-        while draft.size() < size_max
-            && let Some(lease) = take_expired()
-        {
-            commands::delete_lease(draft, lease)?;
-        }
-        // A compaction of this batch may include changes that the snapshot lacks.
-        let compacted = draft.state.compacted;
-        if draft.state.swept < compacted && compacted == draft.view.state.compacted {
-            draft.sweep()?;
-        }
-        // The rest goes into the next batch, which thus starts even without a command.
-        if draft.state.swept < draft.state.compacted || member.leases().first_expired(at).is_some()
-        {
-            self.member.local.tick();
-        }
-        Ok(())
     }
 
     async fn view(&mut self) -> EtcdResult<MvccView> {

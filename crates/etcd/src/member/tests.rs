@@ -1,6 +1,7 @@
 //! One member in memory, with a manual clock.
 
 mod catch_up;
+mod damage;
 mod follow;
 
 use std::task::{Context, Poll, Wake, Waker};
@@ -10,7 +11,6 @@ use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region};
-use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
@@ -18,6 +18,7 @@ use kiva_raftstore::meta::save_initial_region;
 use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
+use kiva_testkit::engine::TestEngine;
 
 use super::*;
 use crate::ForwardError;
@@ -30,6 +31,7 @@ use crate::limits::REQUEST_TIMEOUT;
 struct TestMember {
     member: Arc<EtcdMember>,
     clock: Arc<ManualClock>,
+    data: TestEngine,
     running: BoxFuture<'static, ()>,
     _threads: StoreThreads,
 }
@@ -44,7 +46,8 @@ impl TestMember {
         let peers = vec![Peer { id: PeerId::new(1).unwrap(), store, role: PeerRole::Voter }];
         let region = Region { id: REGION, range: KeyRange::ALL, epoch: Epoch::FIRST, peers };
         save_initial_region(region, &mut initial);
-        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let data = TestEngine::default();
+        let engine: Arc<dyn Engine> = Arc::new(data.clone());
         engine.write(&initial).unwrap();
 
         let clock = Arc::new(ManualClock::new(Moment::default(), 1_000_000));
@@ -77,7 +80,7 @@ impl TestMember {
         }
         let own = member.clone();
         let running = async move { own.run(&NoOthers).await }.boxed();
-        Self { member, clock, running, _threads: threads.unwrap() }
+        Self { member, clock, data, running, _threads: threads.unwrap() }
     }
 
     fn drive<T>(&mut self, request: impl AsyncFnOnce(&EtcdMember) -> T) -> T {

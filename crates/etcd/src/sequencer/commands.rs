@@ -166,7 +166,7 @@ impl Sequencer<'_> {
 
     fn revoke(&self, draft: &mut Draft, lease: i64) -> EtcdResult<()> {
         self.member.leases().get(lease).ok_or(EtcdError::LEASE_NOT_FOUND)?;
-        delete_lease(draft, lease)?;
+        self.delete_lease(draft, lease)?;
         self.member.leases().remove(lease);
         Ok(())
     }
@@ -180,13 +180,6 @@ impl Sequencer<'_> {
         let keys = if request.keys { Vec::from_iter(draft.lease_keys(id)?) } else { Vec::new() };
         Ok(Outcome::Lease(LeaseTimeToLiveResponse { header: None, id, ttl, granted_ttl, keys }))
     }
-}
-
-/// Deletes a lease with its keys.
-pub(super) fn delete_lease(draft: &mut Draft, lease: i64) -> EtcdResult<()> {
-    draft.delete_keys(&draft.lease_keys(lease)?)?;
-    draft.records.delete(META, &lease_key(lease));
-    Ok(())
 }
 
 fn alarm(active: &mut Vec<AlarmMember>, request: AlarmRequest) -> Outcome {
