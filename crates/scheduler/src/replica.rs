@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Epoch, KeyRange, PeerRole, RaftTerm, Region, RegionId};
-use kiva_engine::WriteBatch;
-use kiva_raftstore::meta::save_initial_region;
+use kiva_engine::{EngineSnapshot, WriteBatch};
+use kiva_raftstore::meta::{load_region, save_initial_region};
 use kiva_raftstore::read_delegate::ReadDelegate;
 use kiva_raftstore::router::{ReadView, Replica, RequestContext, Router};
 
+use crate::error::SchedulerOpenError;
 use crate::members::Member;
 use crate::state::{ClusterMeta, StateCommand, leader_record};
 use crate::storage::{LeadershipLost, RecordStorage};
@@ -108,5 +109,19 @@ impl RecordStorage for LeaderReplica {
         let leader = Self { router, slot, clock, term: self.term };
         // The term is checked after the read: another leader may have been elected in between.
         Box::pin(async move { leader.view().await.map(|_| ()) })
+    }
+}
+
+/// Reads records at the start of a member. Returns `None` if they are damaged and it has peers:
+/// their repair needs its replica, so it has to start without them.
+pub fn load_unless_damaged<T>(
+    view: &dyn EngineSnapshot,
+    load: impl FnOnce(&dyn EngineSnapshot) -> Result<T, SchedulerOpenError>,
+) -> Result<Option<T>, SchedulerOpenError> {
+    let has_peers =
+        || matches!(load_region(view, REGION), Ok(Some(it)) if it.region.peers.len() > 1);
+    match load(view) {
+        Err(SchedulerOpenError::Engine(error)) if error.is_damage() && has_peers() => Ok(None),
+        loaded => loaded.map(Some),
     }
 }

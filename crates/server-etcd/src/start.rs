@@ -11,7 +11,7 @@ use futures_channel::oneshot;
 use kiva_base::{Clock, ClusterId, ClusterVersion, Feature};
 use kiva_control::member::MemberGroups;
 use kiva_engine::tree::{self, TreeEngine};
-use kiva_engine::{Engine, WriteBatch};
+use kiva_engine::{Engine, EngineSnapshot, WriteBatch};
 use kiva_etcd::backup::directory::DataOrigin;
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_etcd::{EtcdMember, backup};
@@ -23,7 +23,8 @@ use kiva_raftstore::open;
 use kiva_raftstore::options::{NEVER_TICKS, Options};
 use kiva_raftstore::placement::NoScheduler;
 use kiva_scheduler::SchedulerOpenError;
-use kiva_scheduler::state::{load_cluster_meta, load_version};
+use kiva_scheduler::replica::{REGION, load_unless_damaged};
+use kiva_scheduler::state::{ETCD_FOUNDER, load_cluster_meta, load_version};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::ConnectionConfig;
 use kiva_server_rpc::monitor::Monitor;
@@ -172,6 +173,7 @@ impl EtcdHost {
     async fn run(&self, place: EtcdPlace, log: Option<OpenedLog>) -> Result<(), EtcdStartError> {
         let mut stop = self.stop.clone();
         let engine = async {
+            place.wait_for_repair().await;
             self.enabled(&place).await?;
             let is_founder = self.groups().elect_founder().await?;
             Box::pin(place.open_engine(self, is_founder)).await
@@ -259,6 +261,19 @@ impl RunningEtcd {
 }
 
 impl EtcdPlace {
+    /// Waits while other members repair the scheduler's records that the start needs.
+    async fn wait_for_repair(&self) {
+        let load = |view: &dyn EngineSnapshot| {
+            view.get(ETCD_FOUNDER.0, ETCD_FOUNDER.1)?;
+            load_cluster_meta(view).and(load_version(view))
+        };
+        while matches!(load_unless_damaged(&*self.scheduler.engine().snapshot(), load), Ok(None))
+            && self.scheduler.is_repairable(REGION)
+        {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
     /// Returns the cluster version of the member's directory.
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
         let saved =

@@ -24,7 +24,7 @@ use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use kiva_scheduler::recovery::REFUSED_BY;
-use kiva_scheduler::replica::create_cluster;
+use kiva_scheduler::replica::{create_cluster, load_unless_damaged};
 use kiva_scheduler::settings::SettingsMismatch;
 use kiva_scheduler::state::{self, ClusterMeta, StateCommand};
 use kiva_scheduler::{
@@ -231,9 +231,8 @@ impl MemberBootstrap {
         }
         // A member that has joined may still lack the records of the scheduler.
         if let Some(ident) = ident
-            && let Some(cluster_meta) = state::load_cluster_meta(&*self.engine.snapshot())?
+            && self.has_records()?
         {
-            self.config.check_settings(cluster_meta.settings)?;
             self.directory.verify(ident, &*self.calls, &*self.clock).await?;
             return Ok(Bootstrapped { ident, members: Vec::new() });
         }
@@ -261,6 +260,18 @@ impl MemberBootstrap {
                 self.bootstrap_cluster(new)
             }
         }
+    }
+
+    /// Returns true if the directory has the cluster's records, and checks the settings by them.
+    fn has_records(&self) -> Result<bool, MemberError> {
+        let Some(meta) = load_unless_damaged(&*self.engine.snapshot(), state::load_cluster_meta)?
+        else {
+            return Ok(true);
+        };
+        if let Some(meta) = &meta {
+            self.config.check_settings(meta.settings)?;
+        }
+        Ok(meta.is_some())
     }
 
     /// Listens for the members of an earlier cluster, if there are no initial members to ask.

@@ -24,10 +24,10 @@ use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_kv::BlockingPool;
 use kiva_raftlog::{Log, LogBatch, LogWriteError, OpenedLog, Tombstone};
 use kiva_raftstore::meta::{StoreIdent, load_ident};
-use kiva_scheduler::Member;
 use kiva_scheduler::limits::SCHEDULER_RETRY_PAUSE;
+use kiva_scheduler::members::{Member, Members};
 use kiva_scheduler::recovery::REFUSED_BY;
-use kiva_scheduler::replica::REGION;
+use kiva_scheduler::replica::{REGION, load_unless_damaged};
 use kiva_scheduler::state::load_members;
 
 use super::bootstrap::MemberError;
@@ -117,7 +117,7 @@ impl MemberDirectory {
             return Err(MemberError::Removed);
         }
         // The logs may be older than the data beside them.
-        let members = load_members(&*self.engine.snapshot())?;
+        let members = self.members()?;
         if members.get(ident.store).is_some_and(|own| own.generation > self.generation()) {
             return Err(MemberError::older_copy(ident.store));
         }
@@ -155,7 +155,7 @@ impl MemberDirectory {
         clock: &dyn Clock,
         limit: Duration,
     ) -> Result<Vec<String>, MemberError> {
-        let members = load_members(&*self.engine.snapshot())?;
+        let members = self.members()?;
         let others = members.present().filter(|it| it.id != ident.store);
         let answers = join_all(others.map(|other| async move {
             let call = calls.check_member(&other.peer_address, claim_about(other, ident));
@@ -174,6 +174,11 @@ impl MemberDirectory {
             return Err(MemberError::older_copy(ident.store));
         }
         Ok(copies)
+    }
+
+    /// Returns the member list, which is empty while it is repaired.
+    fn members(&self) -> Result<Members, MemberError> {
+        Ok(load_unless_damaged(&*self.engine.snapshot(), load_members)?.unwrap_or_default())
     }
 
     /// Saves the next generation. A failure of a disk stops the member elsewhere.

@@ -27,7 +27,7 @@ use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::flaw::SchedulerFlaws;
-use kiva_scheduler::replica::is_member_region;
+use kiva_scheduler::replica::{is_member_region, load_unless_damaged};
 use kiva_scheduler::state::load_members;
 use kiva_server_etcd::{ClientFront, EtcdHandle, EtcdHost, EtcdPlace, PeerFront, RunningEtcd};
 use kiva_server_rpc::clock::SystemClock;
@@ -415,7 +415,12 @@ fn keep_stored_address(
     member: &mut MemberConfig,
 ) -> Result<(), SchedulerStartError> {
     let view = engine.snapshot();
-    let members = load_members(&*view)?;
+    // Without a flag only the list has the address.
+    let members = if config.etcd.keeps_peer_url {
+        load_members(&*view)?
+    } else {
+        load_unless_damaged(&*view, load_members)?.unwrap_or_default()
+    };
     let stored = load_ident(&*view)?.and_then(|ident| members.get(ident.store));
     if let Some(stored) = stored.filter(|it| it.peer_address != member.peer_address)
         && (config.etcd.keeps_peer_url || !stored.attributes.peer_urls.is_empty())

@@ -32,18 +32,22 @@ async fn fill(members: &Members, count: usize, lease: i64) -> Vec<PathBuf> {
     files
 }
 
+/// Does the same with a lease, which then runs out.
+async fn fill_leased(members: &Members, count: usize, etcd: &Etcd) -> Vec<PathBuf> {
+    let lease = etcd.grant(8).await;
+    let renewals = eventually(async || etcd.renew(lease).await.ok().and(None::<()>));
+    tokio::select! {
+        files = fill(members, count, lease) => files,
+        () = renewals => unreachable!(),
+    }
+}
+
 #[tokio::test]
 async fn a_damaged_leader_heals_and_its_leases_expire() {
     let members = Members::start(3, "");
     let [leader, ..] = members.roles().await;
     let etcd = members.client(leader).await;
-    let lease = etcd.grant(8).await;
-    let renewals =
-        async { eventually(async || etcd.renew(lease).await.ok().and(None::<()>)).await };
-    let files = tokio::select! {
-        files = fill(&members, 3, lease) => files,
-        () = renewals => unreachable!(),
-    };
+    let files = fill_leased(&members, 3, &etcd).await;
     flip_bit(&files[leader], 20);
 
     // Nothing reads the value before the expiry does.
@@ -85,6 +89,43 @@ async fn a_member_without_a_good_copy_fails_its_probes_and_serves_the_other_keys
     let probes = ["/health", "/readyz", "/livez"].map(|path| monitoring::get(&address, path).0);
     assert_eq!(probes, [503, 503, 200]);
     assert!(etcd.range(key("k21")).await.kvs[0].value == value(21));
+}
+
+#[tokio::test]
+async fn a_key_without_a_good_copy_keeps_no_other_key_of_its_lease() {
+    let (members, etcd) = Members::one("").await;
+    flip_bit(&fill_leased(&members, 1, &etcd).await[0], 20);
+    eventually(async || {
+        etcd.txn(all_of([put(pair("other", "1"))])).await;
+        etcd.range(key("k21")).await.kvs.is_empty().then_some(())
+    })
+    .await;
+    assert!(etcd.try_range(key("k20")).await.is_err());
+}
+
+#[tokio::test]
+async fn a_member_starts_without_its_settings_and_its_list_of_members() {
+    let mut members = Members::start(3, "");
+    // Each restart adds a table. The first one also has the member's own records.
+    let files = loop {
+        members.client(1).await.insist("k").await;
+        members.take(1).signal(Signal::TERM);
+        TreeEngine::open(members.path("1/data"), Default::default()).unwrap().compact().unwrap();
+        let files = files_by_size(&members.path("1"));
+        if !files.is_empty() {
+            break files;
+        }
+        members.restart();
+    };
+    for file in &files {
+        File::options().write(true).open(file).unwrap().write_all_at(b"damage", 0).unwrap();
+    }
+    members.restart();
+    let address = members.address(1);
+    eventually(async || files.iter().all(|file| !file.exists()).then_some(())).await;
+    eventually(async || (monitoring::get(&address, "/readyz").0 == 200).then_some(())).await;
+    members.kill(0);
+    members.client(1).await.insist("k").await;
 }
 
 /// Damages the tables with the scheduler's records of a running member, unless they are changing.
