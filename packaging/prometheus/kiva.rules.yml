@@ -60,6 +60,14 @@ groups:
           summary: "{{ $value }} regions have fewer peers than their rules demand."
           action: "kiva ctl region why ID says what the scheduler waits for; usually a store."
 
+      - alert: KivaNodeBehind
+        expr: max by (node) (kiva_node_behind) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replicas of {{ $labels.node }} lag, or do not reach their leaders."
+          action: "Check its disk and its network to the others. Stop no other node meanwhile."
+
       - alert: KivaServerRestarting
         expr: changes(process_start_time_seconds{job=~"pd|tikv"}[15m]) >= 3
         labels: {severity: warning}
@@ -108,6 +116,16 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
           action: "Add a store or disk space before it is full."
+
+      - alert: KivaSchedulerDiskLow
+        expr: >-
+          kiva_disk_bytes{job="pd", type="available"}
+          / ignoring (type) kiva_disk_bytes{type="capacity"} < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
+          action: "Free or add disk space. A member that is nearly full does not lead."
 
       - alert: KivaDiskSlow
         # The second half also holds while one sync hangs, and is in no histogram yet.

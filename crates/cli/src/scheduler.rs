@@ -86,7 +86,7 @@ impl SchedulerArgs {
             initial_cluster: self.initial_cluster.or(file.initial_cluster),
             join: self.join.or(file.join),
             location_labels: self.location_labels.or(file.location_labels),
-            zone: self.zone.or(file.zone),
+            zone: self.zone.filter(|zone| !zone.is_empty()).or(file.zone),
             ..file
         };
         let security = self.security.merge(security)?;
@@ -143,6 +143,10 @@ impl ServerHandle for RunningScheduler {
 
     fn outcome(&self) -> Option<Result<(), CliError>> {
         Self::outcome(self).map(|ended| ended.as_ref().copied().map_err(CliError::refused))
+    }
+
+    fn resign(&self) -> BoxFuture<'static, ()> {
+        Self::resign(self).boxed()
     }
 
     fn join(self) -> Result<(), CliError> {

@@ -37,6 +37,10 @@ pub(crate) trait ServerHandle: Send + 'static {
     fn outcome(&self) -> Option<Result<(), CliError>> {
         None
     }
+    /// Hands its work over to other servers, before an orderly shutdown.
+    fn resign(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// Waits for the requested shutdown to finish.
     fn join(self) -> Result<(), CliError>;
 }
@@ -84,6 +88,9 @@ pub(crate) fn until_signal<R: ServerHandle>(
         };
         info!("shutting down after requests in flight");
         systemd::notify("STOPPING=1");
+        if outcome.is_ok() {
+            started.resign().await;
+        }
         trigger.request();
         let joined = runtime::blocking(move || started.join()).await;
         outcome.and(joined)

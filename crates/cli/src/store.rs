@@ -125,6 +125,10 @@ impl ServerHandle for RunningStore {
         Self::failed(self).boxed()
     }
 
+    fn resign(&self) -> BoxFuture<'static, ()> {
+        Self::resign(self).boxed()
+    }
+
     fn join(self) -> Result<(), CliError> {
         Self::join(self).map_err(exit::from_store_start)
     }

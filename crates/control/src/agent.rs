@@ -3,10 +3,10 @@
 mod cleanup;
 mod handover;
 mod heartbeats;
+mod lifecycle;
 mod node_reports;
 mod requests;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use kiva_scheduler::Store;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 
 use self::handover::Contact;
+pub use self::lifecycle::StoreLifecycle;
 use crate::limits::{IDLE_SAFE_TS_INTERVAL, SAFE_POINT_POLL_INTERVAL, STORE_HEARTBEAT_INTERVAL};
 use crate::port::{ClientFactory, SchedulerCalls};
 use crate::report_queue::ReportQueue;
@@ -50,8 +51,8 @@ pub struct StoreAgent {
     pub disk_space: Box<dyn Fn() -> Space + Send + Sync>,
     /// Threads that may wait for the disk.
     pub pool: Arc<dyn BlockingPool>,
-    /// True while the scheduler drains this store.
-    pub is_draining: Arc<AtomicBool>,
+    /// State of the store for its probes and its shutdown.
+    pub lifecycle: Arc<StoreLifecycle>,
     /// Rate limit of snapshots that the scheduler has set, for the transport.
     pub snapshot_rate: RateOverride,
     /// Settings.

@@ -70,12 +70,24 @@ impl LeaderAnswers {
         // First, because it refuses unknown nodes, whose clocks must not count.
         scheduler.on_version_report(node, versions)?;
         let config = scheduler.config();
-        Ok(NodeVerdict {
+        let NodeReport { is_starting, is_stopping, .. } = machine;
+        let common = NodeVerdict {
             election_timeout: config.election_timeout,
             snapshot_rate: config.snapshot_rate,
             time_ms: scheduler.on_node_report(node, machine).unwrap_or(0),
             cluster_version: Some(scheduler.cluster_version()),
-            is_draining: matches!(node, ClusterNode::Store(id) if scheduler.is_draining(id)),
+            is_behind: is_starting && scheduler.is_behind(node),
+            ..NodeVerdict::default()
+        };
+        Ok(match node {
+            ClusterNode::Store(id) => {
+                NodeVerdict { is_draining: is_stopping || scheduler.is_draining(id), ..common }
+            }
+            ClusterNode::Member(id) => NodeVerdict {
+                better_leaders: scheduler.better_leaders(id),
+                failures: scheduler.failures(),
+                ..common
+            },
         })
     }
 

@@ -55,6 +55,15 @@ pub const STALE_REPLICA_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// interval and a half.
 pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
 
+/// Time after which a stopping store gives up if no leader has left: four patrols.
+pub const RESIGN_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Longest wait of a stopping store for its leaders to leave. systemd kills it after 90 seconds.
+pub const RESIGN_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Time for which a node that has resigned still tells its clients the new leaders.
+pub const RESIGN_LINGER: Duration = Duration::from_millis(500);
+
 /// Time of regular answers after which a store offers to take over leaders. If the scheduler has
 /// just returned, every store that can reach it has done so by then.
 pub(crate) const CONTACT_STEADY_AFTER: Duration = Duration::from_secs(5);

@@ -15,6 +15,7 @@ use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
 use kiva_raftstore::split::NewRegionIds;
 use kiva_scheduler::log_loss::LogReport;
+use kiva_scheduler::node_history::NodeFailures;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::{Store, StoreStats};
 
@@ -115,6 +116,12 @@ pub struct NodeVerdict {
     pub cluster_version: Option<ClusterVersion>,
     /// True while the scheduler drains the store.
     pub is_draining: bool,
+    /// True for a starting node whose peers have yet to catch up.
+    pub is_behind: bool,
+    /// For a member: those that should rather lead, the best first.
+    pub better_leaders: Vec<StoreId>,
+    /// For a member, which needs them when it leads.
+    pub failures: Vec<NodeFailures>,
     /// Shortest election timeout, where that exceeds the store's own.
     pub election_timeout: std::time::Duration,
     /// Rate limit of snapshots in bytes per second, in place of the store's own.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kiva_base::{KeyRange, PeerRole, StoreId};
-use kiva_scheduler::cluster::{PeerHealth, StoreHealth};
+use kiva_raftlog::disk::Space;
+use kiva_scheduler::cluster::{FreeSpace, PeerHealth, StoreHealth};
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::gc::GcBarrier;
 use kiva_scheduler::gc::progress::{GcObstacle, GcProgress};
@@ -16,12 +17,14 @@ use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
 use kiva_status::limits::ROWS_MAX;
 use kiva_status::{
     BarrierSummary, ClusterFacts, GcHolder, GcSummary, MachineFacts, MemberState, MemberSummary,
-    OperatorSummary, RegionFacts, StoreLiveness, StoreSummary, VoterFacts,
+    NodeStanding, OperatorSummary, RegionFacts, StatusDocument, StoreLiveness, StoreSummary,
+    VoterFacts, diagnose,
 };
 
 use crate::limits::REPORT_OVERDUE;
 
 type NodeConditions = BTreeMap<ClusterNode, NodeCondition>;
+type Lags = BTreeMap<ClusterNode, u64>;
 
 /// Scheduler during one term of a member.
 #[derive(Clone)]
@@ -39,7 +42,7 @@ impl LeaderView {
         let stores = self.scheduler.stores();
         // Another store answers at the address of a replaced one.
         let stores = stores.iter().filter(|view| view.store.state != StoreState::Replaced);
-        let stores = stores.filter_map(|view| self.store(view, &nodes));
+        let stores = stores.filter_map(|view| self.store(view, &nodes, &Lags::new()));
         stores.filter(|it| !it.is_live() && it.regions > 0).collect()
     }
 
@@ -48,6 +51,7 @@ impl LeaderView {
         let scheduler = &self.scheduler;
         let time_ms = self.scheduler.time_ms();
         let nodes = scheduler.node_conditions();
+        let lags = scheduler.lags();
         let operators = scheduler.operators().into_iter();
         let operators = operators.filter(|view| view.status == OperatorStatus::Running);
         let finished = scheduler.operator_history(ROWS_MAX).into_iter();
@@ -58,12 +62,21 @@ impl LeaderView {
             is_upgrading: upgrade.cluster_version < upgrade.target_version,
             cluster_id: scheduler.cluster_id().get(),
             time_ms,
-            members: scheduler.members().into_iter().map(|it| self.member(it)).collect(),
-            stores: scheduler.stores().iter().filter_map(|it| self.store(it, &nodes)).collect(),
+            members: scheduler
+                .members()
+                .into_iter()
+                .map(|it| self.member(it, &nodes, &lags))
+                .collect(),
+            stores: scheduler
+                .stores()
+                .iter()
+                .filter_map(|it| self.store(it, &nodes, &lags))
+                .collect(),
             unreachable_stores: Vec::new(),
             machines: nodes.iter().filter_map(|(node, it)| self.machine(*node, it)).collect(),
             location_labels: scheduler.config().location_labels.to_vec(),
             regions: self.regions(&nodes),
+            unsatisfiable_rules: scheduler.cluster_view().unsatisfiable_rules(),
             operators: operators.map(|view| self.operator(&view)).collect(),
             finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
             gc: gc_summary(scheduler.gc_progress()),
@@ -71,14 +84,36 @@ impl LeaderView {
         }
     }
 
-    fn member(&self, member: Member) -> MemberSummary {
+    /// Returns the status without the histories of the load.
+    pub fn status(&self) -> StatusDocument {
+        diagnose(self.facts(), &Default::default(), &Default::default())
+    }
+
+    fn member(&self, member: Member, nodes: &NodeConditions, lags: &Lags) -> MemberSummary {
         let state = match member.id {
             id if id == self.leader => MemberState::Leader,
             id if !self.scheduler.is_active_member(id) => MemberState::Disconnected,
             id if self.scheduler.is_voting_member(id) => MemberState::Follower,
             _ => MemberState::Learner,
         };
-        MemberSummary { name: member.name, address: member.client_address, state }
+        let node = ClusterNode::Member(member.id);
+        let report = nodes.get(&node).map(|it| &it.report);
+        let space = report.and_then(|it| it.space);
+        let standing = NodeStanding {
+            is_behind: self.scheduler.is_behind(node)
+                || report.is_some_and(|it| it.hung_disk.is_some()),
+            ..standing(node, space, lags)
+        };
+        MemberSummary {
+            name: member.name,
+            address: member.client_address,
+            is_learner: member.id != self.leader && !self.scheduler.is_voting_member(member.id),
+            state,
+            zone: report.and_then(|it| it.zone.clone()),
+            capacity_bytes: space.map_or(0, |it| it.total),
+            available_bytes: space.map_or(0, |it| it.free),
+            standing,
+        }
     }
 
     fn machine(&self, node: ClusterNode, condition: &NodeCondition) -> Option<MachineFacts> {
@@ -91,11 +126,12 @@ impl LeaderView {
             },
             is_leader: condition.report.is_leader,
             clock_skew_ms: condition.clock_skew_ms,
+            leader_backoff_s: self.scheduler.leader_backoff(node).map(|it| it.as_secs()),
             hung_disk: condition.report.hung_disk.as_ref().map(ToString::to_string),
         })
     }
 
-    fn store(&self, view: &StoreView, nodes: &NodeConditions) -> Option<StoreSummary> {
+    fn store(&self, view: &StoreView, nodes: &NodeConditions, lags: &Lags) -> Option<StoreSummary> {
         // The end of its heartbeat stream reveals a killed store long before its silence does. But
         // a stream that a live store has given up may end much later.
         let report = nodes.get(&ClusterNode::Store(view.store.id));
@@ -110,6 +146,7 @@ impl LeaderView {
             (StoreState::Up, _) => StoreLiveness::Up,
         };
         let regions = self.scheduler.store_regions(view.store.id);
+        let space = Space { total: view.stats.capacity, free: view.stats.available };
         Some(StoreSummary {
             id: view.store.id.get(),
             address: view.store.address.clone(),
@@ -124,6 +161,7 @@ impl LeaderView {
             is_slow: !view.stats.disk.is_healthy(),
             is_stalled: view.stats.is_busy,
             is_draining: self.scheduler.is_draining(view.store.id),
+            standing: standing(ClusterNode::Store(view.store.id), Some(space), lags),
             activity: None,
         })
     }
@@ -137,6 +175,13 @@ impl LeaderView {
             nodes.get(&ClusterNode::Store(store)).is_some_and(|it| it.report.hung_disk.is_some())
         };
         let cluster = self.scheduler.cluster_view();
+        // Reports say nothing about the next seconds of these.
+        let is_in_doubt = |id: &StoreId| {
+            cluster.stores[id].is_silent
+                || self.scheduler.is_draining(*id)
+                || self.scheduler.is_restarting(ClusterNode::Store(*id))
+        };
+        let in_doubt = BTreeSet::from_iter(cluster.stores.keys().copied().filter(is_in_doubt));
         let region = |report: Arc<RegionHeartbeat>| {
             let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
             let voters = voters.map(|peer| VoterFacts {
@@ -144,6 +189,9 @@ impl LeaderView {
                 is_working: report.down_seconds(peer.id).is_none()
                     && cluster.peer_health(&report, peer) != PeerHealth::LostLog
                     && !is_hung(peer.store),
+                is_behind: !report.is_reported()
+                    || !cluster.is_reliable(&report, peer)
+                    || in_doubt.contains(&peer.store),
                 is_leaderless: leaderless
                     .contains(&(ClusterNode::Store(peer.store), report.region.id)),
             });
@@ -189,6 +237,14 @@ impl LeaderView {
             copy_bytes: report.map_or(0, |it| it.size_bytes.saturating_mul(copies as u64)),
             age_s: self.scheduler.operator_age(view).as_secs(),
         }
+    }
+}
+
+fn standing(node: ClusterNode, space: Option<Space>, lags: &Lags) -> NodeStanding {
+    NodeStanding {
+        lag_entries: Some(lags.get(&node).copied().unwrap_or(0)),
+        is_full: space.map(FreeSpace::of) == Some(FreeSpace::Full),
+        ..NodeStanding::default()
     }
 }
 

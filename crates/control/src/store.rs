@@ -175,7 +175,7 @@ pub fn open(
         machine,
         disk_space: data.disk_space,
         pool,
-        is_draining: Arc::default(),
+        lifecycle: Arc::default(),
         snapshot_rate: Default::default(),
         options: options.agent,
     };

@@ -1,6 +1,12 @@
-//! Messages of the heartbeat stream, as a store sends and receives them.
+//! Messages of the heartbeat stream, as a store sends and receives them, and the answer to the
+//! report of a node.
 
-use kiva_base::{Peer, PeerId, PeerRole, RegionId};
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use kiva_api::placement::ClusterNode;
+use kiva_base::{ClusterVersion, Peer, PeerId, PeerRole, RegionId, StoreId};
+use kiva_proto::kivapb::{self, ReportVersionResponse};
 use kiva_proto::metapb;
 use kiva_proto::pdpb::*;
 use kiva_raft::NodeId;
@@ -8,7 +14,51 @@ use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 use kiva_raftstore::split::NewRegionIds;
+use kiva_scheduler::node_history::NodeFailures;
 use kiva_scheduler::wire::{self, WireError};
+
+use crate::port::NodeVerdict;
+
+/// Encodes the answer to a node report, without its header.
+pub fn verdict_to_wire(verdict: &NodeVerdict) -> ReportVersionResponse {
+    let failures = |it: &NodeFailures| kivapb::NodeFailures {
+        node: Some(it.node.encode()),
+        count: it.count,
+        steady_ms: it.steady.as_millis() as u64,
+    };
+    ReportVersionResponse {
+        header: None,
+        time_ms: verdict.time_ms,
+        cluster_version: verdict.cluster_version.map_or(0, |it| it.0),
+        is_draining: verdict.is_draining,
+        is_behind: verdict.is_behind,
+        better_leaders: verdict.better_leaders.iter().map(|id| id.get()).collect(),
+        failures: verdict.failures.iter().map(failures).collect(),
+        election_timeout_ms: verdict.election_timeout.as_millis() as u64,
+        snapshot_bytes_per_second: verdict.snapshot_rate.map_or(0, NonZeroU64::get),
+    }
+}
+
+/// Decodes it.
+pub fn verdict_from_wire(answer: ReportVersionResponse) -> NodeVerdict {
+    let failures = |it: kivapb::NodeFailures| {
+        Some(NodeFailures {
+            node: ClusterNode::decode(it.node).ok()?,
+            count: it.count,
+            steady: Duration::from_millis(it.steady_ms),
+        })
+    };
+    NodeVerdict {
+        time_ms: answer.time_ms,
+        cluster_version: ClusterVersion::new(answer.cluster_version),
+        is_draining: answer.is_draining,
+        is_behind: answer.is_behind,
+        better_leaders: answer.better_leaders.into_iter().filter_map(StoreId::new).collect(),
+        failures: answer.failures.into_iter().filter_map(failures).collect(),
+        election_timeout: Duration::from_millis(answer.election_timeout_ms),
+        snapshot_rate: answer.snapshot_bytes_per_second.try_into().ok(),
+    }
+}
 
 /// Encodes a region heartbeat, without its header.
 pub fn report_to_wire(report: &RegionReport) -> RegionHeartbeatRequest {

@@ -35,7 +35,12 @@ pub enum ForwardError {
 impl EtcdMember {
     /// Executes commands of another member's clients. They are never forwarded again.
     pub async fn execute_forwarded(&self, commands: Vec<Command>) -> Vec<Reply> {
-        let results = join_all(commands.into_iter().map(|it| self.execute_here(it))).await;
+        // The sender repeats these commands at the next leader.
+        let results = if self.local.is_closed() {
+            vec![Err(EtcdError::NOT_LEADER); commands.len()]
+        } else {
+            join_all(commands.into_iter().map(|it| self.execute_here(it))).await
+        };
         let failure = |EtcdError { code, text }| Reply {
             outcome: Some(Outcome::Failure(Failure { code, text: text.into() })),
             ..Default::default()

@@ -5,7 +5,10 @@
 //! reserve is left, writes are rejected, except deletes. Reads continue.
 
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use kiva_base::IgnorePoison;
 
 use crate::disk::{Disk, Space};
 
@@ -13,15 +16,22 @@ use crate::disk::{Disk, Space};
 #[derive(Default)]
 pub(crate) struct DiskSpaceMonitor {
     is_low: AtomicBool,
+    space: Mutex<Option<Space>>,
 }
 
 impl DiskSpaceMonitor {
     /// Measures the free space. Returns whether [`is_low`](Self::is_low) has changed.
     pub(crate) fn refresh(&self, disk: &dyn Disk) -> io::Result<bool> {
         let was_low = self.is_low();
-        let is_low = is_low(disk.space()?, was_low);
+        let space = disk.space()?;
+        *self.space.lock().ignore_poison() = Some(space);
+        let is_low = is_low(space, was_low);
         self.is_low.store(is_low, Ordering::Relaxed);
         Ok(is_low != was_low)
+    }
+
+    pub(crate) fn space(&self) -> Option<Space> {
+        *self.space.lock().ignore_poison()
     }
 
     /// Returns whether only the reserve was left.

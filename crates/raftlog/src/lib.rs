@@ -330,6 +330,11 @@ impl Log {
         self.shared.disk_space.is_low()
     }
 
+    /// Returns the disk's space as last measured.
+    pub fn disk_space(&self) -> Option<disk::Space> {
+        self.shared.disk_space.space()
+    }
+
     /// Slow-store detector, fed by the caller with the duration of each write and its sync.
     pub fn slow_store(&self) -> &SlowStoreDetector {
         &self.shared.slow_store

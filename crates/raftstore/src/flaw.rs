@@ -25,6 +25,8 @@ kiva_base::seeded_flaws! {
         PatchWithoutReplay,
         /// A leader removes a replica without reading its own.
         RemovalWithoutRead,
+        /// A follower counts as caught up unless it needs a snapshot.
+        LagUnreported,
         /// A removed peer leaves no tombstone.
         NoTombstone,
         /// A peer that lost its log returns and votes.

@@ -292,3 +292,7 @@ pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;
 /// Longest wait for the answers to a roll call. Leaders stop to expect those of a silent store
 /// after an election timeout.
 pub const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Election timeouts for which a leader transfer waits for its target to catch up. The scheduler
+/// repeats one that it still wants.
+pub const TRANSFER_CATCH_UP_TIMEOUTS: u64 = 4;

@@ -39,12 +39,14 @@ mod propose;
 mod ready;
 mod removal;
 mod repair;
+mod report;
 mod resync;
 mod safe_ts;
 mod size;
 mod snapshot_retry;
 mod split;
 mod storage;
+mod transfer;
 mod voter_check;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -84,11 +86,13 @@ use members::MemberCache;
 use merge::MergeProgress;
 use removal::Removals;
 use repair::RepairState;
+use report::FollowerChecks;
 use resync::ResyncState;
 use safe_ts::SafeTsState;
 use snapshot_retry::SnapshotRetries;
 use split::SplitState;
 use storage::{PeerStorage, SharedLogState};
+use transfer::PendingTransfer;
 use voter_check::VoterCheck;
 
 /// State machine of one replica of a region.
@@ -137,8 +141,8 @@ pub(crate) struct PeerFsm {
     snapshot_retries: SnapshotRetries,
     idle: IdleTracker,
     disk_stall: DiskStallDetector,
-    /// Follower states in the last report to the scheduler.
-    reported_followers: FollowerReport,
+    followers: FollowerChecks,
+    transfer: Option<Box<PendingTransfer>>,
 }
 
 /// State that every write reads or changes, besides the Raft node.
@@ -182,15 +186,6 @@ struct PublishedState {
     leader: Option<NodeId>,
     is_serving: bool,
     epoch: Option<Epoch>,
-}
-
-/// Followers that a leader reports as unhealthy.
-#[derive(Clone, PartialEq, Eq, Default)]
-struct FollowerReport {
-    /// Followers silent for longer than an election timeout.
-    down: Vec<Peer>,
-    /// Followers that still need a snapshot.
-    pending: Vec<Peer>,
 }
 
 /// Life cycle phase of a peer.
@@ -399,7 +394,8 @@ impl PeerFsm {
             idle: IdleTracker::default(),
             disk_stall: DiskStallDetector::default(),
             load_tracker: LoadTracker::default(),
-            reported_followers: FollowerReport::default(),
+            followers: FollowerChecks::default(),
+            transfer: None,
         })
     }
 

@@ -28,12 +28,28 @@ pub struct RegionReport {
     pub term: RaftTerm,
     /// Peers silent for longer than an election timeout, and for how many seconds.
     pub down: Vec<(Peer, u64)>,
-    /// Peers that still need a snapshot.
+    /// Peers that lag, or need a snapshot or a repair.
     pub pending: Vec<Peer>,
     /// Approximate size of the region.
     pub approximate_size: Size,
     /// Load during the last second.
     pub load: RegionLoad,
+}
+
+/// State of the followers on one node that are down or pending.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FollowerLag {
+    /// Committed entries that they lack.
+    pub entries: u64,
+    /// True if one is silent towards a leader that hears most others.
+    pub is_down: bool,
+}
+
+impl std::ops::AddAssign for FollowerLag {
+    fn add_assign(&mut self, other: Self) {
+        self.entries = self.entries.saturating_add(other.entries);
+        self.is_down = self.is_down || other.is_down;
+    }
 }
 
 /// Request of a leader for the ids of new regions.

@@ -22,9 +22,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{IgnorePoison, Moment, Peer, RaftTerm, Region, RegionId, Timestamp};
+use kiva_base::{IgnorePoison, Moment, Peer, RaftTerm, Region, RegionId, StoreId, Timestamp};
 
 use crate::load::AccessCounter;
+use crate::placement::FollowerLag;
 use crate::sync::RwLock;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -77,6 +78,8 @@ pub struct ReadDelegate {
     idle_generation: AtomicU32,
     /// True if the replica has lost keys, and so has every other one.
     is_beyond_repair: AtomicBool,
+    /// Unhealthy followers, as of the last time that the peer led.
+    follower_lags: RwLock<Vec<(StoreId, FollowerLag)>>,
 }
 
 impl ReadDelegate {
@@ -92,6 +95,7 @@ impl ReadDelegate {
             is_hibernating: AtomicBool::new(false),
             idle_generation: AtomicU32::new(0),
             is_beyond_repair: AtomicBool::new(false),
+            follower_lags: RwLock::default(),
         }
     }
 
@@ -108,6 +112,16 @@ impl ReadDelegate {
     /// Sets that, and returns the earlier value.
     pub(crate) fn set_beyond_repair(&self, is_beyond: bool) -> bool {
         self.is_beyond_repair.swap(is_beyond, Ordering::SeqCst)
+    }
+
+    /// Returns the followers that are down or pending; none unless the peer leads.
+    pub(crate) fn follower_lags(&self) -> Vec<(StoreId, FollowerLag)> {
+        let lags = self.follower_lags.read().ignore_poison().clone();
+        if lags.is_empty() || self.info().is_leader() { lags } else { Vec::new() }
+    }
+
+    pub(crate) fn set_follower_lags(&self, lags: Vec<(StoreId, FollowerLag)>) {
+        *self.follower_lags.write().ignore_poison() = lags;
     }
 
     /// Returns true if the local leader may serve a read at `now` without a message, under an

@@ -1,10 +1,10 @@
 //! Regions of a store, as seen by all of its threads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
-use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, Timestamp};
+use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, StoreId, Timestamp};
 use kiva_engine::LostRange;
 use kiva_raftlog::slow_store::SlowStoreDetector;
 
@@ -12,6 +12,7 @@ use crate::consistency_check::{ConsistencyStats, DestroyedRanges};
 use crate::gc_watermark::GcWatermark;
 use crate::handover::HandoverOffers;
 use crate::limits::REGION_HINTS_MAX;
+use crate::placement::FollowerLag;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
 use crate::roll_call::RollCalls;
@@ -84,6 +85,15 @@ impl RegionRegistry {
         let awake = delegates.values().filter(|it| !it.is_hibernating()).map(|it| it.info());
         let leaderless = awake.filter(|it| it.leader.is_none() && !it.region.peers.is_empty());
         leaderless.map(|info| info.region.id).collect()
+    }
+
+    pub(crate) fn follower_lags(&self) -> BTreeMap<StoreId, FollowerLag> {
+        let mut sums = BTreeMap::new();
+        let delegates = self.delegates.read().ignore_poison();
+        for (store, lag) in delegates.values().flat_map(|it| it.follower_lags()) {
+            *sums.entry(store).or_default() += lag;
+        }
+        sums
     }
 
     /// Returns the regions that have keys in a lost range of the engine.

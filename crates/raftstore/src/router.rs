@@ -5,6 +5,7 @@
 
 mod idle;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::message::{
     AdminCommand, AdminRequest, PeerStatus, ReadIndexRequest, SplitRequest, StoreMsg,
 };
 use crate::meta::{ApplyState, MetaError, RegionRecord, load_regions};
+use crate::placement::FollowerLag;
 use crate::proposal::{Guard, ProposalError, Waiter, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
@@ -171,6 +173,11 @@ impl Router {
     /// Returns the regions whose local peer is waiting for a leader, in no order.
     pub fn leaderless_regions(&self) -> Vec<RegionId> {
         self.shared.regions.leaderless()
+    }
+
+    /// Returns the nodes on which followers of this one's leaders are down or pending.
+    pub fn follower_lags(&self) -> BTreeMap<StoreId, FollowerLag> {
+        self.shared.regions.follower_lags()
     }
 
     /// Returns the regions whose local replica has lost keys to a damaged file, by id.

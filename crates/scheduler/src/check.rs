@@ -10,7 +10,7 @@ mod merge;
 mod replicas;
 mod split;
 
-pub use leaders::{is_leader_unwanted, leaders};
+pub use leaders::{eviction, leaders};
 pub use locations::locations;
 pub use merge::{is_small, merge};
 pub use replicas::replicas;

@@ -14,6 +14,7 @@
 //! store's share of the data.
 
 mod location;
+mod obstacle;
 mod rule_fit;
 mod space;
 
@@ -27,6 +28,7 @@ use kiva_base::api_version::ApiVersion;
 use kiva_base::{DiskHealth, Peer, PeerRole, Region, RegionId, StoreId, ZONE_LABEL};
 use kiva_raftstore::lost_peers::LostPeers;
 
+use crate::candidate::Candidate;
 use crate::config::{ScheduleConfig, Task};
 use crate::flaw::SchedulerFlaws;
 use crate::isolation::{IsolationCheck, VoterChange};
@@ -38,6 +40,7 @@ use crate::rules::Rules;
 use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
 
 pub use location::{Locations, SharedLocations};
+pub use obstacle::PlacementObstacle;
 pub use rule_fit::DesiredPeers;
 pub use space::FreeSpace;
 pub(crate) use space::{per_share, relative_capacity};
@@ -62,6 +65,8 @@ pub struct StoreCondition {
     pub health: StoreHealth,
     /// True if its reports have stopped, long before its heartbeats are missed.
     pub is_silent: bool,
+    /// True while it gets no leaders back after [repeated failures](crate::node_history).
+    pub is_unsteady: bool,
     /// Peers that lost log entries.
     pub lost_peers: LostPeers,
     /// Number of peers, including arriving ones.
@@ -99,11 +104,6 @@ impl StoreCondition {
         !self.stats.disk.is_healthy() || self.stats.is_busy
     }
 
-    /// Returns true if the store can become the leader of more regions.
-    pub fn can_lead(&self) -> bool {
-        self.is_healthy() && !self.is_silent && !self.is_overloaded() && self.leader_weight > 0
-    }
-
     /// Returns true if the store should lead all regions that it can.
     pub fn leads_all(&self) -> bool {
         self.leader_weight == LEADS_ALL
@@ -121,7 +121,9 @@ impl StoreCondition {
 
     /// Returns true if its leaders should leave, whatever that does to the balance.
     pub fn sheds_leaders(&self) -> bool {
-        self.is_overloaded() || self.leader_weight == 0 || self.free_space() != FreeSpace::Ample
+        self.is_overloaded()
+            || self.leader_weight == 0
+            || FreeSpace::of(self.space()) != FreeSpace::Ample
     }
 
     /// Returns true if no more peers should be added at the moment.
@@ -270,13 +272,27 @@ impl ClusterView {
         self.config.is_enabled(Task::Load) && report.total_load() >= self.hot_keys_per_s
     }
 
-    /// Returns the place of a store's zone among those for leaders. Lower is better.
-    pub fn zone_rank(&self, store: StoreId) -> usize {
-        self.config.zone_rank(self.locations.label(store, ZONE_LABEL))
+    /// Returns a store as a possible leader of a region, on which it has or gets a voter.
+    pub fn candidate(&self, report: &RegionHeartbeat, id: StoreId) -> Option<Candidate> {
+        let store = self.stores.get(&id)?;
+        let zone_rank = self.config.zone_rank(self.locations.label(id, ZONE_LABEL));
+        Some(Candidate {
+            is_in_sync: self.is_connected(id)
+                && !store.is_silent
+                && report.region.peer_on(id).is_none_or(|peer| self.is_reliable(report, &peer)),
+            is_excluded: store.is_overloaded()
+                || store.leader_weight == 0
+                || !self.rules_allow_leader(&report.region, id),
+            is_last_resort: store.is_unsteady
+                || FreeSpace::is_borderline(store.space())
+                || store.state != StoreState::Up,
+            space: FreeSpace::of(store.space()),
+            preference: if store.leads_all() { 0 } else { 1 + zone_rank },
+        })
     }
 
-    /// Returns true unless a new peer on `store`, in place of `removed` if given, would share its
-    /// domain at the `isolation-level`.
+    /// Returns true unless a new peer on `store`, in place of `removed` if given, would be one
+    /// voter too many in its domain at the `isolation-level`.
     pub fn is_isolated_place(
         &self,
         region: &Region,
@@ -286,8 +302,15 @@ impl ClusterView {
     ) -> bool {
         let mut levels = self.locations.levels().iter();
         let level = levels.position(|it| Some(it) == self.config.isolation_level.as_ref());
-        let shared = || self.locations.shared_by(store, neighbours(region, removed, role));
-        role == PeerRole::Learner || level.is_none_or(|level| shared()[level] == 0)
+        let Some(level) = level.filter(|_| role == PeerRole::Voter) else { return true };
+        let shared = self.locations.shared_by(store, neighbours(region, removed, role))[level];
+        // Five voters in three zones need pairs. No domain gets so many that its loss stops writes.
+        let voters = self.desired_peers(region).voters;
+        let domains = || {
+            let stores = self.stores.iter().filter(|(_, it)| it.state != StoreState::Tombstone);
+            self.locations.domain_sizes(level, &Vec::from_iter(stores.map(|(id, _)| *id))).len()
+        };
+        shared == 0 || 2 * (shared + 1) < voters && shared * domains() < voters
     }
 
     /// Accounts for a leader transfer in later decisions.
@@ -415,6 +438,7 @@ impl ClusterView {
             state: StoreState::Up,
             health: StoreHealth::Up,
             is_silent: false,
+            is_unsteady: false,
             lost_peers: LostPeers::NONE,
             peers: 4,
             leaders: 0,

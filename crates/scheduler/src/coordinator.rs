@@ -19,6 +19,7 @@
 
 mod balance_interval;
 mod explain;
+mod leaders;
 mod merge_candidates;
 mod progress;
 mod scatter_queue;
@@ -302,7 +303,7 @@ impl Coordinator {
         for region in running {
             self.advance(region, context);
             let is_due = self.running.get(&region).is_some_and(|r| context.now >= r.resend_at);
-            if is_due {
+            if is_due || self.eviction_beside_operator(region, context).is_some() {
                 self.instruct(region, context, out);
             }
         }
@@ -467,7 +468,12 @@ impl Coordinator {
             if task == Task::Replicas {
                 self.repairs_first_until = context.now + REPAIR_PRECEDENCE;
             }
-            return false;
+            // A transfer needs none of what that plan waits for.
+            let transfer = self
+                .leader_plan(report, context)
+                .filter(|it| self.wait_reason(it, context).is_none());
+            return transfer
+                .is_some_and(|it| self.start_operator(region, Task::Leaders, it, context));
         }
         self.start_operator(region, task, plan, context)
     }
@@ -480,16 +486,9 @@ impl Coordinator {
         context: &SchedulingContext<'_>,
     ) -> Option<(Task, OperatorPlan)> {
         let SchedulingContext { cluster, regions, .. } = context;
-        let may = |task| match task {
-            Task::Merges => {
-                is_merge_due && self.running_operators(task) < cluster.config.merges_max
-            }
-            Task::Leaders => {
-                // Balancing the number of leaders would undo a move for load.
-                !self.load_moves.contains(report.region.id)
-                    || check::is_leader_unwanted(report, cluster)
-            }
-            _ => true,
+        let may = |task| {
+            task != Task::Merges
+                || is_merge_due && self.running_operators(task) < cluster.config.merges_max
         };
         // A plan that cannot start must not hold up the later tasks.
         let is_allowed = |plan: &OperatorPlan| plan.keeps_isolation(report, cluster);
@@ -508,7 +507,7 @@ impl Coordinator {
                 Task::Merges => {
                     check::merge(report, cluster, regions, is_merging).filter(is_allowed)
                 }
-                Task::Leaders => check::leaders(report, cluster),
+                Task::Leaders => self.leader_plan(report, context),
                 // Balancers look at all regions.
                 Task::Data | Task::Load => None,
             };
@@ -582,6 +581,7 @@ impl Coordinator {
             running.resend_at = context.now + step.resend_after();
         }
         out.extend(running.operator.instruction(report, &context.cluster, context.regions));
+        out.extend(self.eviction_beside_operator(region, context));
     }
 
     fn insert(&mut self, operator: Operator, now: Moment) {

@@ -66,6 +66,16 @@ pub enum RequestError {
         /// Number of replicas per region.
         replicas: u32,
     },
+    /// No other store may take a voter of the store.
+    #[error("region {region} could not leave store {store}, because {obstacle}: add a store first")]
+    NoReplacement {
+        /// Store to remove.
+        store: StoreId,
+        /// One such region.
+        region: kiva_base::RegionId,
+        /// The reason.
+        obstacle: crate::cluster::PlacementObstacle,
+    },
     /// A store without data has the address of one that regions cannot do without.
     #[error(
         "address {address} is already used by store {other}, but this directory does not have \

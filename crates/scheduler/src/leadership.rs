@@ -113,13 +113,14 @@ impl LeaderLoop {
         }
     }
 
-    /// Transfers leadership to another member that has caught up. Returns when that is done, has
-    /// failed, or is impossible.
+    /// Transfers leadership to another member, once that has caught up. Returns when that is done,
+    /// has failed, or is impossible.
     pub async fn transfer_leadership(&self) {
         self.transfer_to(|_| true).await;
     }
 
-    async fn transfer_to(&self, is_wanted: impl Fn(StoreId) -> bool) {
+    /// Does the same with one of these members.
+    pub async fn transfer_to(&self, is_wanted: impl Fn(StoreId) -> bool) {
         let Some(replica) = LeaderReplica::if_leader(&self.router, &self.clock) else { return };
         let Some(status) = self.router.inspect(REGION).await else { return };
         let Some(record) = &status.record else { return };
@@ -127,10 +128,14 @@ impl LeaderLoop {
         let can_lead = |peer: &&Peer| {
             peer.role == PeerRole::Voter
                 && peer.store != progress.leader
-                && progress.caught_up.contains(&peer.store)
+                && progress.active.contains(&peer.store)
                 && is_wanted(peer.store)
         };
-        let Some(successor) = record.region.peers.iter().find(can_lead) else { return };
+        let lags = self.router.follower_lags();
+        let successors = record.region.peers.iter().filter(can_lead);
+        let Some(successor) = successors.min_by_key(|it| lags.contains_key(&it.store)) else {
+            return;
+        };
         let transfer = AdminCommand::TransferLeader(*successor);
         let started = self.router.admin(REGION, record.region.epoch, transfer).await;
         let deadline = self.clock.now() + LEADERSHIP_TRANSFER_MAX;
@@ -203,13 +208,7 @@ impl LeaderLoop {
         let mut progress = MemberProgress::from_status(&status);
         progress.caught_up.retain(|id| progress.voters.contains(id) || observer.may_vote(*id));
         let change = scheduler.on_member_progress(&record.region, &progress);
-        let Some(change) = change else {
-            if let Some(member) = scheduler.preferred_leader(&progress) {
-                info!(member = member.get(), "handing over to a member in a preferred zone");
-                self.transfer_to(|it| it == member).await;
-            }
-            return false;
-        };
+        let Some(change) = change else { return false };
         if let AdminCommand::ChangePeers(changes) = &change
             && let [PeerChange::Remove(peer)] = changes[..]
             && observer.needs(peer.store).await

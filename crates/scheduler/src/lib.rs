@@ -38,6 +38,7 @@
 //! - The scheduler never changes a region itself. Region leaders are the source of truth.
 
 pub mod balance;
+pub mod candidate;
 pub mod check;
 pub mod cluster;
 pub mod cluster_clock;
@@ -58,6 +59,7 @@ pub mod log_loss;
 pub mod machine_monitor;
 pub mod members;
 pub mod meta_storage;
+pub mod node_history;
 pub mod node_report;
 pub mod operator;
 pub mod operator_history;

@@ -322,6 +322,19 @@ pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between the version reports of a node: the delay of a new cluster version or a drain.
 pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Most lagging nodes that are taken from one report.
+pub const LAGS_REPORTED_MAX: usize = 4_096;
+
+/// Election timeouts after the start of a store until its leaders have reported whether it lags:
+/// one for a hibernating leader to wake, and two for its checks.
+pub const START_DOUBT_TIMEOUTS: u32 = 3;
+
+/// Time for which a node gets no leaders after its second failure. It doubles with each one.
+pub const LEADER_BACKOFF_MIN: Duration = Duration::from_secs(10);
+
+/// Longest such time. After twice as long without a failure, the earlier ones are forgotten.
+pub const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(320);
+
 /// Time without such a report after which a store hands over its leaders, and gets no new ones.
 pub const STORE_SILENT: Duration = Duration::from_secs(3);
 

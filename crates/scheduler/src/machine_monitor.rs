@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kiva_base::{Clock, IgnorePoison};
+use kiva_base::{Clock, ClusterVersion, IgnorePoison};
 use kiva_metrics::MetricsText;
 use kiva_raftlog::Log;
+use kiva_raftlog::disk::Space;
 
 use crate::cluster_clock::ClusterClock;
 use crate::limits::DISK_HUNG_AFTER;
@@ -20,13 +21,21 @@ pub struct MachineMonitor {
     logs: Mutex<Vec<(String, Log)>>,
     /// True if the last report had a hung disk.
     was_hung: AtomicBool,
+    is_starting: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 impl MachineMonitor {
     /// Creates the observer of a machine with this system clock.
     pub fn new(system: Arc<dyn Clock>) -> Self {
         let clock = Arc::new(ClusterClock::new(system));
-        Self { clock, logs: Mutex::default(), was_hung: false.into() }
+        Self {
+            clock,
+            logs: Mutex::default(),
+            was_hung: false.into(),
+            is_starting: true.into(),
+            is_stopping: false.into(),
+        }
     }
 
     /// Watches the writes of the log in the directory at `path`.
@@ -44,6 +53,29 @@ impl MachineMonitor {
         Some(HungDisk { path: path.clone(), waited })
     }
 
+    /// Returns true until all groups could rely on this node after its start.
+    pub fn is_starting(&self) -> bool {
+        self.is_starting.load(Ordering::Relaxed)
+    }
+
+    /// Takes what the scheduler has answered about that; `None` if it has not.
+    pub fn on_verdict(&self, is_behind: Option<bool>, version: ClusterVersion) {
+        // The schedulers of the first versions lack the call.
+        let is_behind = is_behind.unwrap_or(version > ClusterVersion::UNRECORDED);
+        self.is_starting.fetch_and(is_behind, Ordering::Relaxed);
+    }
+
+    /// Marks the beginning of an orderly stop.
+    pub fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the space of the fullest disk, as last measured.
+    pub fn space(&self) -> Option<Space> {
+        let logs = self.logs.lock().ignore_poison();
+        logs.iter().filter_map(|(_, log)| log.disk_space()).min_by_key(|it| it.free)
+    }
+
     /// Returns the next report to the scheduler, and logs when a disk hangs or recovers.
     pub fn report(&self) -> NodeReport {
         let hung_disk = self.hung_disk();
@@ -55,6 +87,9 @@ impl MachineMonitor {
         NodeReport {
             wall_ms: Some(self.clock.system.wall_ms()),
             hung_disk,
+            space: self.space(),
+            is_starting: self.is_starting(),
+            is_stopping: self.is_stopping.load(Ordering::Relaxed),
             ..NodeReport::default()
         }
     }
@@ -63,6 +98,11 @@ impl MachineMonitor {
     pub fn write_metrics(&self, out: &mut MetricsText) {
         out.gauge("kiva_disk_hung", "1 while a write of the Raft log does not finish.")
             .sample(&[], u8::from(self.hung_disk().is_some()));
+        if let Some(space) = self.space() {
+            out.gauge("kiva_disk_bytes", "Size and free space of the disk with the Raft log.")
+                .sample(&[("type", "capacity")], space.total)
+                .sample(&[("type", "available")], space.free);
+        }
         out.gauge("kiva_clock_offset_seconds", "Lead of the system clock over the cluster time.")
             .sample(&[], self.clock.offset_ms() as f64 / 1_000.0);
     }

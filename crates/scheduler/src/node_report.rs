@@ -1,8 +1,13 @@
 //! Reports of members and stores about their machines, sent once a second.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kiva_base::{RegionId, Timestamp};
+use kiva_base::{RegionId, StoreId, Timestamp};
+use kiva_raftlog::disk::Space;
+use kiva_raftstore::placement::FollowerLag;
+
+use crate::upgrade::ClusterNode;
 
 /// State of a node as only the node itself can see it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,12 +20,34 @@ pub struct NodeReport {
     pub zone: Option<String>,
     /// Disk on which a write does not finish.
     pub hung_disk: Option<HungDisk>,
+    /// Space of its disk, if that is known.
+    pub space: Option<Space>,
+    /// Nodes of its kind on which followers of its leaders are down or pending.
+    pub lags: BTreeMap<StoreId, FollowerLag>,
+    /// True until the node has heard that it has caught up after its start.
+    pub is_starting: bool,
+    /// True during an orderly stop.
+    pub is_stopping: bool,
     /// Regions whose peer on this store has known no leader since the previous report.
     pub leaderless: Vec<RegionId>,
     /// Oldest snapshot that was read on this store since the previous report.
     pub oldest_read: Option<Timestamp>,
     /// Highest safe point that a client has sent to this store since then, with `KvGC`.
     pub requested_safe_point: Option<Timestamp>,
+}
+
+impl NodeReport {
+    /// Returns [`Self::lags`] by node.
+    pub fn lagging_nodes(
+        &self,
+        sender: ClusterNode,
+    ) -> impl Iterator<Item = (ClusterNode, FollowerLag)> {
+        let of_its_kind = match sender {
+            ClusterNode::Store(_) => ClusterNode::Store,
+            ClusterNode::Member(_) => ClusterNode::Member,
+        };
+        self.lags.iter().map(move |(id, lag)| (of_its_kind(*id), *lag))
+    }
 }
 
 /// Disk on which a write of the Raft log has been waiting for seconds.

@@ -42,7 +42,9 @@ pub fn records_of_last_member(state: &State, survivor: StoreId, wall_ms: u64) ->
     let mut batch = skip_lost_records(state.upgrade().record().version, state.ids_end(), latest_ms);
     for member in state.members().all() {
         // The survivor may be an older copy, and is the right directory from now on.
-        let member = Member { is_removed: member.id != survivor, generation: 0, ..member.clone() };
+        let mut member =
+            Member { is_removed: member.id != survivor, generation: 0, ..member.clone() };
+        member.attributes.is_learner = false;
         batch.append(&StateCommand::PutMember(member).records());
     }
     batch.delete(REFUSED_BY.0, REFUSED_BY.1);

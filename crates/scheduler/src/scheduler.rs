@@ -16,6 +16,7 @@ mod gc;
 mod gc_tracker;
 mod members;
 pub(crate) mod metrics;
+mod nodes;
 mod placement;
 mod placer;
 mod quotas;

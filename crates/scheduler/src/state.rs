@@ -29,6 +29,7 @@ use crate::limits::{HOT_PERCENT, OPERATOR_HISTORY_MAX, STORE_SILENT};
 use crate::log_loss::StoreLog;
 use crate::members::{MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
+use crate::node_history::NodeHistory;
 use crate::operator_history::OperatorHistory;
 use crate::range_journal::{JournalPatch, RangeJournal};
 use crate::region_labels::{LabelPatch, RegionLabels};
@@ -36,7 +37,7 @@ use crate::regions::RegionMap;
 use crate::rules::{RuleGroup, Rules};
 use crate::settings::ClusterSettings;
 use crate::store::{Store, StoreSettings, StoreStats, StoreView};
-use crate::upgrade::{Upgrade, VersionRecord};
+use crate::upgrade::{ClusterNode, Upgrade, VersionRecord};
 use crate::wire;
 
 pub use command::StateCommand;
@@ -58,6 +59,7 @@ pub struct ClusterMeta {
 pub struct State {
     cluster_meta: ClusterMeta,
     upgrade: Upgrade,
+    pub(crate) nodes: NodeHistory,
     is_bootstrapped: bool,
     window_end_ms: u64,
     ids_end: u64,
@@ -91,6 +93,7 @@ impl State {
         Self {
             cluster_meta,
             upgrade: Upgrade::new(VersionRecord::NEW),
+            nodes: NodeHistory::default(),
             is_bootstrapped: false,
             window_end_ms: 0,
             ids_end: 0,
@@ -344,11 +347,13 @@ impl State {
         let largest = self.stores.values().map(|view| view.stats.capacity).max().unwrap_or(0);
         let condition = |view: &StoreView| {
             let tally = regions.store_regions(view.store.id);
+            let node = ClusterNode::Store(view.store.id);
             let report_age = self.upgrade.report_age(view.store.id, now).unwrap_or_default();
             StoreCondition {
                 state: view.store.state,
                 health: view.health(started, now, &config),
                 is_silent: report_age.min(view.silence(started, now)) >= STORE_SILENT,
+                is_unsteady: self.nodes.backoff(node, now).is_some(),
                 lost_peers: self.store_log(view.store.id).lost_peers,
                 peers: tally.peers,
                 leaders: tally.leaders,
@@ -359,7 +364,9 @@ impl State {
                     0 => config.arriving_max,
                     own => own as usize,
                 },
-                leader_weight: if self.upgrade.is_draining(view.store.id, now) {
+                leader_weight: if self.upgrade.is_draining(view.store.id, now)
+                    || self.nodes.is_stopping(node)
+                {
                     0
                 } else {
                     view.settings.leader_weight

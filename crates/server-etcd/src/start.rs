@@ -30,8 +30,8 @@ use kiva_server_rpc::config::ConnectionConfig;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::resources::MemoryLimit;
 use kiva_server_rpc::runtime::{
-    BackgroundRuntime, PortService, RunningServer, Shutdown, cores, random_seed, serve, shutdown,
-    spawn_guarded,
+    BackgroundRuntime, PortService, RunningServer, Shutdown, ShutdownTrigger, cores, random_seed,
+    serve, shutdown, spawn_guarded,
 };
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::log_folder::open_log_folder;
@@ -76,6 +76,8 @@ pub struct RunningEtcd {
     pub handle: EtcdHandle,
     /// Requested when the work has ended.
     pub failure: Shutdown,
+    /// Ends the work, once the ports for clients are closed.
+    end: ShutdownTrigger,
     runtime: BackgroundRuntime,
     result: oneshot::Receiver<Result<(), EtcdStartError>>,
 }
@@ -109,19 +111,20 @@ impl EtcdHost {
         let mut runtime = BackgroundRuntime::start("etcd")
             .map_err(io_error("start", "the thread of etcd's API"))?;
         let (alive, failure) = shutdown();
+        let (end, ended) = shutdown();
         let (sender, result) = oneshot::channel();
         let host = self.clone();
         runtime.spawn(self.stop.supervisor().task(
             "the background work of etcd's API",
             async move {
-                let ended = host.run(place, log).await;
+                let ended = host.run(place, log, ended).await;
                 let _ = sender.send(
                     ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
                 );
                 drop(alive);
             },
         ));
-        Ok(RunningEtcd { handle: self.clone(), failure, runtime, result })
+        Ok(RunningEtcd { handle: self.clone(), failure, end, runtime, result })
     }
 
     /// Serves clients on a further address.
@@ -153,6 +156,12 @@ impl EtcdHost {
         .inspect(|server| self.monitor.add_port("status", server))
     }
 
+    /// Resolves when the requests that a shutdown waits for cannot succeed.
+    async fn stopped_without_leader(&self) {
+        self.stop.clone().requested().await;
+        let _ = self.phase.subscribe().wait_for(|phase| phase.is_leaderless).await;
+    }
+
     /// Waits until the cluster version allows the group.
     async fn enabled(&self, place: &EtcdPlace) -> Result<(), EtcdStartError> {
         loop {
@@ -170,7 +179,12 @@ impl EtcdHost {
         }
     }
 
-    async fn run(&self, place: EtcdPlace, log: Option<OpenedLog>) -> Result<(), EtcdStartError> {
+    async fn run(
+        &self,
+        place: EtcdPlace,
+        log: Option<OpenedLog>,
+        mut end: Shutdown,
+    ) -> Result<(), EtcdStartError> {
         let mut stop = self.stop.clone();
         let engine = async {
             place.wait_for_repair().await;
@@ -213,7 +227,8 @@ impl EtcdHost {
         tokio::select! {
             () = background::run(self, group) => {}
             () = failure.requested() => {}
-            () = stop.requested() => self.groups().transfer_leadership().await,
+            () = end.requested() => {}
+            () = self.stopped_without_leader() => {}
         }
         group.member.close();
         drop((tasks, end_streams));
@@ -253,8 +268,9 @@ impl EtcdConfig {
 }
 
 impl RunningEtcd {
-    /// Waits until the replica has stopped after a requested shutdown.
+    /// Stops the replica, after a requested shutdown has answered the clients.
     pub fn join(mut self) -> Result<(), EtcdStartError> {
+        self.end.request();
         self.runtime.join();
         self.result.try_recv().ok().flatten().unwrap_or(Ok(()))
     }

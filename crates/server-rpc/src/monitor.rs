@@ -130,6 +130,18 @@ impl Monitor {
         self.add_check(Probe::Readiness, name, move || ready(check()));
     }
 
+    /// Keeps the server unready until the scheduler says that it has caught up after its start.
+    pub fn watch_catch_up(&self) {
+        let machine = self.machine.clone();
+        self.add_readiness("caught_up", move || {
+            if machine.is_starting() {
+                Err("its peers have not reached their leaders, or not caught up yet".into())
+            } else {
+                Ok(())
+            }
+        });
+    }
+
     /// Adds a check that may wait, or replaces the one with this name. A check of liveness also
     /// counts for readiness.
     pub fn add_check<F: Future<Output = CheckResult> + Send + 'static>(

@@ -139,6 +139,7 @@ pub struct PortService {
     front: Option<Arc<dyn FrontService>>,
     /// Runtimes that take over the connections of `front`.
     front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
+    cleanup: Option<Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>>,
 }
 
 /// Service that takes its requests before the routes of a port see them.
@@ -167,6 +168,14 @@ impl PortService {
     /// Counts requests and responses towards the limits of a store instead of those of the port.
     pub fn with_memory_accounting(self, admission: StoreAdmission) -> Self {
         Self { admission: Some(admission), ..self }
+    }
+
+    /// Sets work that a shutdown awaits after the last request, before the runtime ends.
+    pub fn with_cleanup(
+        self,
+        cleanup: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Self {
+        Self { cleanup: Some(Arc::new(cleanup)), ..self }
     }
 
     /// Enforces users and roles, if there is a table of them.
@@ -215,6 +224,7 @@ impl PortService {
             connections: ConnectionConfig::default(),
             front: None,
             front_runtimes: None,
+            cleanup: None,
         }
     }
 
@@ -559,6 +569,9 @@ async fn run_worker(
     let finished = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(SHUTDOWN_TIME_MAX, finished).await.is_err() {
         warn!("shutdown timeout: aborting requests in progress");
+    }
+    if let Some(cleanup) = &port_service.cleanup {
+        cleanup().await;
     }
 }
 

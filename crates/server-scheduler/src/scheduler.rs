@@ -22,13 +22,14 @@ mod users;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use kiva_base::{KeyRange, Region};
-use kiva_control::member::MemberError;
+use kiva_control::limits::RESIGN_LINGER;
+use kiva_control::member::{MemberAgent, MemberError};
 use kiva_net::Listener;
 use kiva_scheduler::regions::RegionHeartbeat;
 use kiva_scheduler::settings::SettingsMismatch;
@@ -38,6 +39,7 @@ use kiva_server_rpc::config::ServerConfigError;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{
     BackgroundRuntime, PortService, RunningServer, ServerFailure, Shutdown, ShutdownTrigger,
+    shutdown,
 };
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::replica_error::ReplicaStartError;
@@ -118,7 +120,9 @@ impl From<MemberError> for SchedulerStartError {
 pub struct RunningScheduler {
     serving: RunningServer,
     peers: RunningServer,
+    peers_end: ShutdownTrigger,
     port: MemberPort,
+    agent: Weak<MemberAgent>,
     /// Services for etcd's API, which would form a cycle with them if it owned them.
     _services: Arc<PortService>,
     background: BackgroundRuntime,
@@ -143,8 +147,10 @@ pub fn run(
     let peer_listener = peer_listener.into();
     let address = local_addr(&listener)?;
     let peer_address = local_addr(&peer_listener)?;
+    let (peers_end, peers_signal) = shutdown();
+    let signals = [stop.clone(), peers_signal.supervised_by(stop.supervisor().clone())];
     let (start, logs) =
-        MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
+        MemberStart::new(config, peer_listener.dialer(), address, peer_address, signals)?;
     let meeting = start.serve_members(peer_listener)?;
     let (serving, route, proxy) = start.serve_clients(listener)?;
     let mut background = BackgroundRuntime::start("leadership")
@@ -158,15 +164,23 @@ pub fn run(
     let (replicas, agent, etcd) = start.start_replicas(bootstrapped, logs, &services)?;
     let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
+    let agent = Arc::new(agent);
     let outcome = MemberEnd::default();
-    let (background_end, ended) =
-        start.start_background(&mut background, agent, port.clone(), peer_route, outcome.clone());
+    let (background_end, ended) = start.start_background(
+        &mut background,
+        agent.clone(),
+        port.clone(),
+        peer_route,
+        outcome.clone(),
+    );
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
     etcd.handle.monitor.set_started();
     Ok(RunningScheduler {
         serving,
         peers,
+        peers_end,
         port,
+        agent: Arc::downgrade(&agent),
         _services: services,
         background,
         background_end,
@@ -250,6 +264,18 @@ impl RunningScheduler {
         self.outcome.get()
     }
 
+    /// Hands the leadership over before a shutdown, while clients can still ask for the successor.
+    pub fn resign(&self) -> impl Future<Output = ()> + Send + use<> {
+        let has_successor = self.scheduler().is_some_and(|it| it.members().len() > 1);
+        let agent = self.agent.upgrade().filter(|_| has_successor);
+        async move {
+            if let Some(agent) = agent {
+                agent.resign().await;
+                sleep(RESIGN_LINGER).await;
+            }
+        }
+    }
+
     /// Waits until the member has stopped after a requested shutdown: requests answered, region
     /// heartbeats saved, memtables flushed. Returns the failure of the member, if it had one.
     pub fn join(self) -> Result<(), SchedulerStartError> {
@@ -264,6 +290,7 @@ impl RunningScheduler {
         self.background_end.request();
         self.background.join();
         let stopped = self.etcd.join().map_err(Into::into);
+        self.peers_end.request();
         self.peers.join();
         self.replicas.stop(&supervisor);
         stopped.and(supervisor.check().map_err(Into::into))

@@ -295,14 +295,7 @@ impl SchedulerCalls for SchedulerConnection {
             ..wire::node_report_to_wire(machine)
         };
         let answer = checked!("ReportVersion", self.cluster_service().report_version(request));
-        let cluster_version = ClusterVersion::new(answer.cluster_version);
-        Ok(NodeVerdict {
-            time_ms: answer.time_ms,
-            cluster_version,
-            is_draining: answer.is_draining,
-            election_timeout: std::time::Duration::from_millis(answer.election_timeout_ms),
-            snapshot_rate: answer.snapshot_bytes_per_second.try_into().ok(),
-        })
+        Ok(kiva_control::wire::verdict_from_wire(answer))
     }
 }
 

@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kiva_base::{Region, RegionId, StoreId};
+use kiva_control::agent::StoreLifecycle;
 use kiva_control::registration::DirectoryError;
 use kiva_kv::ApiVersion;
 use kiva_net::Listener;
@@ -73,6 +74,7 @@ pub struct RunningStore {
     monitor: Monitor,
     background: BackgroundRuntime,
     replicas: RunningReplicas,
+    lifecycle: Arc<StoreLifecycle>,
 }
 
 /// Starts a store on addresses that are already bound. Returns once it serves and the scheduler has
@@ -109,11 +111,12 @@ pub fn run(
         status.add_routes(start.status_routes(ident, &replicas));
     }
     start.start_monitoring(&background, &store, &replicas);
+    let lifecycle = replicas.agent.lifecycle.clone();
     let replicas = start.start_background(&mut background, store, replicas);
     monitor.set_started();
     let id = ident.store;
     let api = ident.api;
-    Ok(RunningStore { id, api, serving, status, monitor, background, replicas })
+    Ok(RunningStore { id, api, serving, status, monitor, background, replicas, lifecycle })
 }
 
 impl RunningStore {
@@ -157,6 +160,14 @@ impl RunningStore {
                 () = panicked => {}
             }
         }
+    }
+
+    /// Hands the leaders over to other stores. Before a shutdown, that spares clients an election.
+    pub fn resign(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lifecycle = self.lifecycle.clone();
+        let router = self.replicas.router.clone();
+        let machine = self.monitor.machine.clone();
+        async move { lifecycle.resign(&router, &machine).await }
     }
 
     /// Waits until the store has stopped after a requested shutdown: requests answered, proposals

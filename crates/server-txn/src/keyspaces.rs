@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use kiva_base::{EncodedKey, IgnorePoison, Key};
 use kiva_client::{ApiVersion, Client, ConnectError, KeyMode, Options, Ports};
 use kiva_net::Dialer;
 use kiva_server_rpc::runtime::random_seed;
 use kiva_txn_service::TxnError;
+use tokio::time::timeout;
 
-use crate::limits::{KEYSPACE_NAME_SIZE_MAX, KEYSPACES_MAX};
+use crate::limits::{CLEANUP_WAIT_MAX, KEYSPACE_NAME_SIZE_MAX, KEYSPACES_MAX};
 
 const NO_STORES: &str = "this server has only etcd's API, and no stores: transactions need `kiva \
                          playground`, or `kiva scheduler` and `kiva store`";
@@ -55,6 +58,13 @@ impl Keyspaces {
             known.pop_last();
         }
         Ok(known.entry(name.to_owned()).or_insert(keyspace).clone())
+    }
+
+    /// Waits until the transactions that have ended are rid of their locks.
+    pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
+        let known = self.known.lock().ignore_poison().clone();
+        let all = join_all(known.into_values().map(|it| async move { it.client.close().await }));
+        timeout(CLEANUP_WAIT_MAX, all).map(drop)
     }
 
     async fn connect(&self, name: &str) -> Result<Keyspace, TxnError> {

@@ -54,6 +54,8 @@ impl TxnHost {
             shutdown: self.shutdown.clone(),
         });
         let grpc = grpc::routes(service.clone());
-        port.with_grpc_routes(grpc).with_http_routes(json::routes(service))
+        port.with_grpc_routes(grpc)
+            .with_http_routes(json::routes(service.clone()))
+            .with_cleanup(move || Box::pin(service.keyspaces.close()))
     }
 }

@@ -41,3 +41,6 @@ pub(crate) const PARSER_MESSAGE_CHARS_MAX: usize = 300;
 const _: () = assert!(KEY_SIZE_MAX + VALUE_SIZE_MAX <= GET_SIZE_MAX);
 const _: () = assert!(2 * GET_SIZE_MAX <= RESPONSE_SIZE_MAX);
 const _: () = assert!(MEMORY_WAIT_MAX.as_millis() < STORE_WAIT_MAX.as_millis());
+
+/// Longest wait of a shutdown for the cleanups of transactions. Their locks have expired by then.
+pub const CLEANUP_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -60,7 +60,8 @@ pub fn diagnose(
     };
     let keys_per_s = facts.regions.iter().fold(0, |sum, it| it.load.keys().saturating_add(sum));
     status.limited_by = Some(bottleneck::find(&status, keys_per_s));
-    status.messages = messages::collect(&status, &tolerance, &facts.machines);
+    status.messages =
+        messages::collect(&status, &tolerance, &facts.machines, &facts.unsatisfiable_rules);
     status.health = health(&status);
     status.summary = summary(&status, &tolerance);
     // A leader with a hung disk resigns, unless the majority of the members needs that disk.

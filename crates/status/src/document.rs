@@ -61,6 +61,12 @@ pub struct StatusDocument {
 }
 
 impl StatusDocument {
+    /// Returns the members and stores, each with its name in messages.
+    pub fn nodes(&self) -> impl Iterator<Item = (String, &NodeStanding)> {
+        let members = self.members.iter().map(|it| (format!("member {}", it.name), &it.standing));
+        members.chain(self.stores.iter().map(|it| (format!("store {}", it.id), &it.standing)))
+    }
+
     /// Decodes a document. The decoder is large, and a crate that calls `serde_json` itself
     /// compiles it again.
     pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
@@ -143,8 +149,12 @@ pub struct FailureDomain {
     pub name: String,
     /// Ids of the stores that are in it, or may be for lack of a label.
     pub stores: Vec<u64>,
-    /// True if all regions have a majority without it.
+    /// True if all regions and the scheduler go on without it.
     pub can_be_lost: bool,
+    /// True if none of its stores is live.
+    pub is_lost: bool,
+    /// True if the scheduler has no majority without the members that are known to be in it.
+    pub stops_scheduler: bool,
     /// Regions that have no majority without it.
     pub regions_unavailable: usize,
     /// Regions that have all their working voters in it.
@@ -181,7 +191,8 @@ pub struct StageShare {
 }
 
 /// Member of the scheduler.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MemberSummary {
     /// Name.
     pub name: String,
@@ -189,10 +200,36 @@ pub struct MemberSummary {
     pub address: String,
     /// State as the answering member sees it.
     pub state: MemberState,
+    /// True if it has no vote, also while it is disconnected.
+    pub is_learner: bool,
+    /// Zone, if it has one and reports.
+    pub zone: Option<String>,
+    /// Size of its disk in bytes; 0 if that is not known.
+    pub capacity_bytes: u64,
+    /// Free space on it in bytes.
+    pub available_bytes: u64,
+    /// Part in its groups.
+    pub standing: NodeStanding,
+}
+
+/// Part of a store or a member in its Raft groups.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStanding {
+    /// True if a group cannot rely on its vote: it lags, is damaged, is silent, or restarts.
+    pub is_behind: bool,
+    /// Committed entries that its lagging replicas lack; `None` if that is not known.
+    pub lag_entries: Option<u64>,
+    /// True if it would refuse writes as a leader.
+    pub is_full: bool,
+    /// True if writes go on without it; `None` if that is not known.
+    pub can_stop: Option<bool>,
+    /// Reason why it cannot stop now, although its groups have enough voters for that.
+    pub stop_obstacle: Option<String>,
 }
 
 /// State of a scheduler member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
     /// Leads.
@@ -204,6 +241,7 @@ pub enum MemberState {
     /// Does not respond to the leader.
     Disconnected,
     /// Not known, for lack of a leader.
+    #[default]
     Unknown,
 }
 
@@ -221,7 +259,7 @@ pub struct StoreSummary {
     pub state: StoreLiveness,
     /// Seconds since the last heartbeat.
     pub silence_s: u64,
-    /// Size of the disk in bytes.
+    /// Size of the disk in bytes; 0 if that is not known.
     pub capacity_bytes: u64,
     /// Free space on the disk in bytes.
     pub available_bytes: u64,
@@ -237,6 +275,8 @@ pub struct StoreSummary {
     pub is_stalled: bool,
     /// True while its leaders are kept away for a restart.
     pub is_draining: bool,
+    /// Part in its regions.
+    pub standing: NodeStanding,
     /// Last report, unless it is outdated.
     pub activity: Option<StoreActivity>,
 }

@@ -26,6 +26,8 @@ pub struct ClusterFacts {
     pub location_labels: Vec<String>,
     /// All regions in key order.
     pub regions: Vec<RegionFacts>,
+    /// Descriptions of the placement rules and settings that the stores cannot satisfy.
+    pub unsatisfiable_rules: Vec<String>,
     /// All running operators.
     pub operators: Vec<OperatorSummary>,
     /// Finished operators, the latest first.
@@ -51,6 +53,8 @@ pub struct MachineFacts {
     pub is_leader: bool,
     /// Milliseconds by which its clock is ahead of the cluster's, if the two disagree.
     pub clock_skew_ms: Option<i64>,
+    /// Seconds for which it gets no leaders back, after repeated failures.
+    pub leader_backoff_s: Option<u64>,
     /// Description of the write that waits, if its disk hangs.
     pub hung_disk: Option<String>,
 }
@@ -90,6 +94,8 @@ pub struct VoterFacts {
     pub store: u64,
     /// False if it does not respond to the leader, has lost its log, or its disk hangs.
     pub is_working: bool,
+    /// True if it lags, needs a snapshot or a repair, or its store is drained or restarts.
+    pub is_behind: bool,
     /// True if its store reports that it knows no leader. That is newer than the region's report,
     /// which only a leader can renew.
     pub is_leaderless: bool,

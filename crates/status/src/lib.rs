@@ -20,6 +20,7 @@ mod heat;
 pub mod limits;
 mod messages;
 pub mod page;
+mod quorum;
 mod replication;
 pub mod tables;
 pub mod units;

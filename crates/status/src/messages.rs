@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use crate::activity::StoreActivity;
 use crate::document::Severity::{self, Error, Notice, Warning};
 use crate::document::{
-    FaultTolerance, GcHolder, GcSummary, MemberState, RegionTotals, StatusDocument, StatusMessage,
-    StoreLiveness, StoreSummary,
+    FaultTolerance, GcHolder, GcSummary, MemberState, MemberSummary, NodeStanding, RegionTotals,
+    StatusDocument, StatusMessage, StoreLiveness, StoreSummary,
 };
 use crate::facts::MachineFacts;
 use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
@@ -20,8 +20,10 @@ pub(crate) fn collect(
     status: &StatusDocument,
     tolerance: &FaultTolerance,
     machines: &[MachineFacts],
+    unsatisfiable_rules: &[String],
 ) -> Vec<StatusMessage> {
     let mut list = MessageList(machines.iter().flat_map(of_machine).collect());
+    list.check_lost_domains(status, tolerance);
     for store in &status.stores {
         list.check_store(store, status.regions);
         if let Some(activity) = &store.activity {
@@ -31,6 +33,13 @@ pub(crate) fn collect(
     }
     list.check_regions(status);
     list.check_domains(tolerance);
+    for rule in unsatisfiable_rules.iter().filter(|_| status.regions.count > 0) {
+        let advice = "Add stores that fit, or change that.";
+        list.add(Notice, "placement_impossible", format!("With these stores, {rule}."), advice);
+    }
+    for member in status.members.iter().filter(|it| it.state != MemberState::Disconnected) {
+        list.check_member(member);
+    }
     list.check_maintenance(status);
     if let Some(gc) = &status.gc {
         list.check_gc(gc);
@@ -59,6 +68,11 @@ pub(crate) fn of_machine(machine: &MachineFacts) -> Vec<StatusMessage> {
         let text = format!("The disk of {node} hangs: {write}.");
         list.add(Error, "disk_hung", text, "Check the disk, and the kernel log of that machine.");
     }
+    if let Some(backoff_s) = machine.leader_backoff_s {
+        let text =
+            format!("After repeated failures, {node} gets leaders back in {}.", seconds(backoff_s));
+        list.add(Notice, "node_flapping", text, "Check its machine and its network.");
+    }
     if let Some(skew_ms) = machine.clock_skew_ms {
         let distance = seconds(skew_ms.unsigned_abs().saturating_add(500) / 1_000);
         let side = if skew_ms > 0 { "ahead of" } else { "behind" };
@@ -66,6 +80,10 @@ pub(crate) fn of_machine(machine: &MachineFacts) -> Vec<StatusMessage> {
         list.add(Warning, "clock_skewed", text, "It is ignored meanwhile. Check NTP.");
     }
     list.0
+}
+
+fn is_low(available: u64, capacity: u64) -> bool {
+    available < (capacity / 100 * DISK_LOW_PERCENT).min(DISK_AMPLE_BYTES)
 }
 
 /// Returns true if the syncs of a store delay its writes.
@@ -130,7 +148,19 @@ impl MessageList {
         // The summary says so if not even a single store may fail.
         let Some(first) = critical.clone().next().filter(|_| tolerance.stores > 0) else { return };
         let level = critical.filter(|domain| domain.label == first.label);
-        let worst = level.clone().min_by_key(|it| Reverse(it.regions_unavailable)).unwrap_or(first);
+        let worst = level
+            .clone()
+            .min_by_key(|it| Reverse((it.stops_scheduler, it.regions_unavailable)))
+            .unwrap_or(first);
+        if worst.stops_scheduler {
+            let text = format!("The loss of {} would stop the scheduler.", worst.name);
+            return self.add(
+                Notice,
+                "domain_critical",
+                text,
+                "Run a member in each of three zones.",
+            );
+        }
         let stopped = plural(worst.regions_unavailable, "region");
         let mut text = format!("The loss of {} would stop {stopped}.", worst.name);
         if let others @ 1.. = level.count() - 1 {
@@ -143,6 +173,40 @@ impl MessageList {
             first.label
         );
         self.add(Notice, "domain_critical", text, &advice);
+    }
+
+    /// Names the domains of the outermost level that still have replicas, but no live store.
+    fn check_lost_domains(&mut self, status: &StatusDocument, tolerance: &FaultTolerance) {
+        let outermost = tolerance.domains.chunk_by(|one, other| one.label == other.label).next();
+        for domain in outermost.into_iter().flatten().filter(|it| it.is_lost) {
+            if status.stores.iter().any(|it| it.regions > 0 && domain.stores.contains(&it.id)) {
+                let text = format!("All of {} is lost: none of its stores reports.", domain.name);
+                let advice = "Check its power and its network. Stop no other node meanwhile.";
+                self.add(Warning, "domain_lost", text, advice);
+            }
+        }
+    }
+
+    fn check_member(&mut self, member: &MemberSummary) {
+        let node = format!("Scheduler member {}", member.name);
+        self.check_lag(&node, &member.standing);
+        let free = bytes(member.available_bytes);
+        let advice = "Free space on its disk, or enlarge the disk.";
+        if member.standing.is_full {
+            let text = format!("{node} has {free} of disk left, too little to lead.");
+            self.add(Error, "disk_full", text, advice);
+        } else if is_low(member.available_bytes, member.capacity_bytes) {
+            self.add(Warning, "disk_low", format!("{node} has only {free} of disk left."), advice);
+        }
+    }
+
+    /// It is only a notice, because every burst of writes lets the slowest replica lag.
+    fn check_lag(&mut self, node: &str, standing: &NodeStanding) {
+        if standing.is_behind {
+            let text = format!("{node} is not in sync with its leaders.");
+            let advice = "Stop no other node meanwhile. If it lasts, check its disk and network.";
+            self.add(Notice, "node_behind", text, advice);
+        }
     }
 
     fn check_maintenance(&mut self, status: &StatusDocument) {
@@ -234,13 +298,15 @@ impl MessageList {
                 return self.add(severity, "store_down", text, without_majority.unwrap_or(&advice));
             }
         }
+        if !store.is_draining {
+            self.check_lag(&format!("Store {id}"), &store.standing);
+        }
         let free = store.available_bytes;
-        let low = store.capacity_bytes / 100 * DISK_LOW_PERCENT;
         let advice = "Free space on its disk, enlarge the disk, or add stores.";
-        if store.activity.as_ref().is_some_and(|it| it.is_disk_full) {
+        if store.standing.is_full || store.activity.as_ref().is_some_and(|it| it.is_disk_full) {
             let text = format!("Store {id} has {} of disk left, and rejects writes.", bytes(free));
             self.add(Error, "disk_full", text, advice);
-        } else if free < low.min(DISK_AMPLE_BYTES) {
+        } else if is_low(free, store.capacity_bytes) {
             let text = format!("Store {id} has only {} of disk left.", bytes(free));
             self.add(Warning, "disk_low", text, advice);
         }

@@ -57,11 +57,11 @@ pub fn render(status: &StatusDocument) -> String {
                         }
                     }
                     @if status.limited_by.is_some() { (cluster(status)) }
+                    (table(tables::members(status)))
                     div.pair {
-                        (table(tables::members(status)))
                         (table(tables::backups(status)))
+                        (table(tables::gc_barriers(status)))
                     }
-                    (table(tables::gc_barriers(status)))
                 }
             }
         }

@@ -4,10 +4,13 @@ use std::fmt::Display;
 
 use crate::activity::StoreActivity;
 use crate::document::{
-    BackupStatus, BarrierSummary, FailureDomain, HotRegion, MemberSummary, OperatorSummary,
-    StatusDocument, StoreSummary,
+    BackupStatus, BarrierSummary, FailureDomain, HotRegion, MemberSummary, NodeStanding,
+    OperatorSummary, StatusDocument, StoreSummary,
 };
 use crate::units::{bytes, count, micros, plural, seconds};
+
+/// Cell of a value that no current report has.
+const UNKNOWN: &str = "?";
 
 /// Table of plain text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +40,7 @@ pub(crate) fn name(state: impl std::fmt::Debug) -> String {
 /// Describes the current load.
 pub fn load(status: &StatusDocument) -> String {
     match status.load.commands_per_s {
+        0 if status.stores.iter().all(|it| it.activity.is_none()) => "Not reported yet.".into(),
         0 => "Idle.".into(),
         rate => format!("{} commands/s, p99 {}.", count(rate), micros(status.load.p99_us)),
     }
@@ -60,7 +64,7 @@ pub fn moving(status: &StatusDocument) -> String {
 
 /// Returns the table of stores.
 pub fn stores(status: &StatusDocument) -> StatusTable {
-    const HEADER: [&str; 13] = [
+    const HEADER: [&str; 15] = [
         "store",
         "state",
         "address",
@@ -68,6 +72,8 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
         "disk free",
         "regions",
         "leaders",
+        "lag",
+        "can stop",
         "commands/s",
         "p99",
         "sync",
@@ -78,6 +84,7 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
     table("Stores", &HEADER, &status.stores, |store: &StoreSummary| {
         let labels = store.labels.iter().map(|(name, value)| format!("{name}={value}"));
         let reported = |text: fn(&StoreActivity) -> String| store.activity.as_ref().map(text);
+        let missing = if store.activity.is_some() { "-" } else { UNKNOWN };
         let [rate, p99, sync, cpu, version] = [
             reported(|it| count(it.commands_per_s())),
             reported(|it| micros(it.p99_us)).filter(|it| *it != micros(0)),
@@ -85,15 +92,17 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
             reported(|it| format!("{} %", it.cpu_percent)),
             reported(|it| it.version.clone()),
         ]
-        .map(|cell| cell.unwrap_or_else(|| "-".into()));
+        .map(|cell| cell.unwrap_or_else(|| missing.into()));
         [
             store.id.to_string(),
             name(store.state),
             store.address.clone(),
             bytes(store.size_bytes),
-            bytes(store.available_bytes),
+            free_space(store.available_bytes, store.is_live() && store.capacity_bytes > 0),
             store.regions.to_string(),
             store.leaders.to_string(),
+            lag(&store.standing),
+            can_stop(&store.standing),
             rate,
             p99,
             sync,
@@ -104,12 +113,28 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
     })
 }
 
+fn lag(standing: &NodeStanding) -> String {
+    match standing.lag_entries {
+        Some(0) if !standing.is_behind => "0".into(),
+        Some(0) | None => UNKNOWN.into(),
+        Some(entries) => count(entries),
+    }
+}
+
+fn can_stop(standing: &NodeStanding) -> String {
+    standing.can_stop.map_or(UNKNOWN, |it| if it { "yes" } else { "no" }).into()
+}
+
+fn free_space(available: u64, is_known: bool) -> String {
+    if is_known { bytes(available) } else { UNKNOWN.into() }
+}
+
 /// Returns the table of failure domains. A level at which any one can be lost has a single row.
 pub fn failure_domains(status: &StatusDocument) -> StatusTable {
     let all = status.fault_tolerance.as_ref().map_or(&[][..], |it| &it.domains);
     let mut shown = Vec::new();
     for level in all.chunk_by(|one, other| one.label == other.label) {
-        if level.iter().all(|domain| domain.can_be_lost) {
+        if level.iter().all(|domain| domain.can_be_lost && !domain.is_lost) {
             let name = format!("any one of {}", plural(level.len(), &level[0].label));
             shown.push(FailureDomain { name, can_be_lost: true, ..FailureDomain::default() });
         } else {
@@ -120,7 +145,12 @@ pub fn failure_domains(status: &StatusDocument) -> StatusTable {
     table("Failure domains", header, &shown, |it: &FailureDomain| {
         [
             it.name.clone(),
-            if it.can_be_lost { "yes" } else { "no" }.into(),
+            match it {
+                FailureDomain { is_lost: true, .. } => "is lost",
+                FailureDomain { can_be_lost: true, .. } => "yes",
+                _ => "no",
+            }
+            .into(),
             it.regions_unavailable.to_string(),
             it.regions_lost.to_string(),
         ]
@@ -181,8 +211,18 @@ fn nonzero(
 
 /// Returns the table of the scheduler's members.
 pub fn members(status: &StatusDocument) -> StatusTable {
-    let row = |it: &MemberSummary| [it.name.clone(), name(it.state), it.address.clone()];
-    table("Scheduler", &["member", "state", "address"], &status.members, row)
+    let header = &["member", "state", "address", "disk free", "lag", "can stop", "zone"];
+    table("Scheduler", header, &status.members, |it: &MemberSummary| {
+        [
+            it.name.clone(),
+            name(it.state),
+            it.address.clone(),
+            free_space(it.available_bytes, it.capacity_bytes > 0),
+            lag(&it.standing),
+            can_stop(&it.standing),
+            it.zone.clone().unwrap_or_default(),
+        ]
+    })
 }
 
 /// Returns the table of hot regions.

@@ -20,7 +20,12 @@ fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
         leader_store: stores.first().copied(),
         voters: stores
             .iter()
-            .map(|&store| VoterFacts { store, is_working: true, is_leaderless: false })
+            .map(|&store| VoterFacts {
+                store,
+                is_working: true,
+                is_behind: false,
+                is_leaderless: false,
+            })
             .collect(),
         swapped_stores: None,
         voters_wanted: stores.len(),
@@ -43,6 +48,7 @@ fn cluster(zones: &[&str]) -> Described {
         name: name.into(),
         address: format!("{name}:2379"),
         state,
+        ..MemberSummary::default()
     };
     let leader = MemberState::Leader;
     let follower = MemberState::Follower;
@@ -125,6 +131,7 @@ fn each_zone_and_host_is_judged_by_the_voters_that_are_there() {
     let expected = serde_json::json!({
         "label": "zone", "name": "zone=a", "stores": [1, 4, 5],
         "can_be_lost": false, "regions_unavailable": 1, "regions_lost": 0,
+        "is_lost": false, "stops_scheduler": false,
     });
     assert_eq!(serde_json::to_value(&status).unwrap()["fault_tolerance"]["domains"][0], expected);
 
@@ -138,9 +145,9 @@ fn each_zone_and_host_is_judged_by_the_voters_that_are_there() {
 fn after_the_loss_of_a_zone_no_other_can_be_lost() {
     let mut it = cluster(&["a", "b", "c"]);
     it.facts.stores[2].state = StoreLiveness::Disconnected;
-    assert_eq!(domain_rows(&it), ["zone=a no 3 0", "zone=b no 3 0", "zone=c yes 0 0"]);
+    assert_eq!(domain_rows(&it), ["zone=a no 3 0", "zone=b no 3 0", "zone=c is lost 0 0"]);
     it.facts.regions[0].voters[1].is_working = false;
-    assert_eq!(domain_rows(&it), ["zone=a no 3 1", "zone=b no 3 0", "zone=c no 1 0"]);
+    assert_eq!(domain_rows(&it), ["zone=a no 3 1", "zone=b no 3 0", "zone=c is lost 1 0"]);
 }
 
 #[test]
@@ -171,7 +178,7 @@ fn the_weakest_region_determines_the_fault_tolerance() {
     assert_eq!(five.status().fault_tolerance.unwrap().stores, 2);
     five.facts.regions[0].voters[4].is_working = false;
     assert_eq!(five.status().fault_tolerance.unwrap().stores, 1);
-    assert_eq!(five.messages(), ["regions_under_replicated"]);
+    assert_eq!(five.messages(), ["regions_under_replicated", "node_behind"]);
 }
 
 #[test]
@@ -526,4 +533,63 @@ fn a_document_survives_json_and_later_fields() {
     assert_eq!(json["cluster_id"], u64::MAX.to_string());
     json["stores"][0]["added_later"] = 1.into();
     assert_eq!(serde_json::from_value::<StatusDocument>(json).unwrap(), it.status());
+}
+
+fn can_stop(it: &Described) -> Vec<String> {
+    it.status().nodes().filter(|(_, it)| it.can_stop == Some(true)).map(|(name, _)| name).collect()
+}
+
+#[test]
+fn only_a_lagging_node_can_stop() {
+    let mut it = cluster(&["a", "b", "c"]);
+    assert_eq!(can_stop(&it).len(), 6);
+    it.facts.regions[0].voters[2].is_behind = true;
+    it.facts.members[1].standing.is_behind = true;
+    assert_eq!(can_stop(&it), ["member b", "store 3"]);
+    let status = it.status();
+    assert_eq!(status.summary, "Healthy. It cannot lose a store or a scheduler member.");
+    let obstacle = status.stores[0].standing.stop_obstacle.as_deref();
+    assert_eq!(obstacle, Some("1 region would have to wait for store 3"));
+    assert_eq!(it.messages(), ["node_behind"; 2]);
+}
+
+#[test]
+fn the_last_member_with_disk_space_cannot_stop() {
+    let mut it = three();
+    for (member, count) in [(0, 6), (1, 5), (2, 6)] {
+        it.facts.members[member].standing.is_full = true;
+        assert_eq!(
+            (can_stop(&it).len(), it.messages()),
+            (count, vec!["disk_full".to_owned(); member + 1])
+        );
+    }
+}
+
+#[test]
+fn a_zone_with_two_of_three_members_cannot_be_lost() {
+    let mut it = cluster(&["a", "b", "c"]);
+    for (member, zone) in it.facts.members.iter_mut().zip(["a", "a", "b"]) {
+        member.zone = Some(zone.into());
+    }
+    let status = it.status();
+    assert_eq!(status.summary, "Healthy. It can lose 1 store, and 1 scheduler member.");
+    assert_eq!(status.messages[0].text, "The loss of zone=a would stop the scheduler.");
+}
+
+#[test]
+fn a_lost_zone_is_named_and_its_figures_are_unknown() {
+    let mut it = cluster(&["a", "b", "c"]);
+    it.facts.stores[2].state = StoreLiveness::Disconnected;
+    let status = it.status();
+    assert_eq!(status.messages[0].text, "All of zone=c is lost: none of its stores reports.");
+    assert_eq!(domain_rows(&it)[2], "zone=c is lost 0 0");
+    assert_eq!(tables::stores(&status).rows[2][4..10], ["?", "3", "0", "?", "yes", "?"]);
+}
+
+#[test]
+fn a_silent_learner_keeps_no_member_from_stopping() {
+    let mut it = three();
+    let state = MemberState::Disconnected;
+    it.facts.members.push(MemberSummary { state, is_learner: true, ..MemberSummary::default() });
+    assert_eq!(can_stop(&it).len(), 7);
 }

@@ -40,6 +40,7 @@ pub(crate) async fn run_config(
         ConfigCommand::Set { name, value } => {
             let change = ConfigChange::Set { name: name.clone(), value: value.clone() };
             let mut settings = scheduler.change_config(change).await?.settings;
+            super::status::warn_of_impossible_placement(connection).await;
             settings.retain(|setting| setting.name == *name);
             show_settings(&settings, out)
         }

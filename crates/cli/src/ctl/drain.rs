@@ -6,14 +6,16 @@ use clap::Args;
 use kiva_base::StoreId;
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::ClusterNode;
-use kiva_console::connection::parse_seconds;
+use kiva_console::connection::{ConnectionArgs, parse_seconds};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, thousands};
+use kiva_console::output::{Output, note, thousands};
 use kiva_console::progress;
+use kiva_status::NodeStanding;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::region::parse_store;
+use super::status;
 use super::upgrade::POLL_INTERVAL;
 
 /// Flags of `kiva ctl store drain`.
@@ -46,11 +48,11 @@ fn parse_name(text: &str) -> Result<StoreName, String> {
     }
 }
 
-/// Runs the command. Gives up when no leader has left for `timeout`.
+/// Runs the command. Gives up when no leader has left for the timeout.
 pub(super) async fn run(
     args: &DrainArgs,
     scheduler: &SchedulerClient,
-    timeout: Duration,
+    connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let DrainArgs { time, cancel, .. } = *args;
@@ -67,9 +69,16 @@ pub(super) async fn run(
             })?
         }
     };
-    scheduler.drain_store(store, if cancel { Duration::ZERO } else { time }).await?;
-    if !cancel {
-        wait_for_no_leaders(store, time, scheduler, timeout).await?;
+    if cancel {
+        scheduler.drain_store(store, Duration::ZERO).await?;
+    } else {
+        // Before as well, because two drained stores would wait for each other.
+        wait_until_dispensable(store, scheduler, connection).await?;
+        scheduler.drain_store(store, time).await?;
+        wait_for_no_leaders(store, time, scheduler, connection.timeout).await?;
+        if wait_until_dispensable(store, scheduler, connection).await?.can_stop == Some(false) {
+            note("warning: regions with fewer than three voters pause while this store is away");
+        }
     }
     out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || {
         if cancel {
@@ -79,6 +88,27 @@ pub(super) async fn run(
         }
     })?;
     Ok(ExitStatus::Done)
+}
+
+/// Waits until the other voters of the store's regions can do without it, if they ever can.
+async fn wait_until_dispensable(
+    store: StoreId,
+    scheduler: &SchedulerClient,
+    connection: &ConnectionArgs,
+) -> Result<NodeStanding, CliError> {
+    let give_up = Instant::now() + connection.timeout;
+    loop {
+        let stores = status::of_leader(connection, scheduler).await?.unwrap_or_default().stores;
+        let own = stores.into_iter().find(|it| it.id == store.get());
+        let standing = own.unwrap_or_default().standing;
+        let Some(obstacle) = &standing.stop_obstacle else { return Ok(standing) };
+        if Instant::now() >= give_up {
+            let message = format!("store {store} cannot stop: {obstacle}");
+            return Err(CliError::refused(message)
+                .with_hint("see `kiva ctl status`, and repeat the command"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn wait_for_no_leaders(

@@ -6,7 +6,7 @@ use kiva_client::consistency_check::{
     ColumnFamilyDigest, Comparison, ComparisonVerdict, ReplicaAnswer, ReplicaDigest,
 };
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, Table, thousands};
+use kiva_console::output::{Output, Table, note, thousands};
 use serde_json::{Value, json};
 
 use super::region::{peer_object, role};
@@ -24,6 +24,10 @@ pub(super) async fn run(
     let mut undecided = Vec::new();
     for id in regions {
         let Some(comparison) = client.compare_replicas(*id).await? else {
+            if regions.len() > 1 {
+                note(&format!("region {id} has been merged meanwhile"));
+                continue;
+            }
             return Err(CliError::refused(format!("no region has the id {id}")));
         };
         match &comparison.verdict {

@@ -94,6 +94,7 @@ pub(crate) async fn run(
         RuleCommand::Put(args) => {
             let rule = rule(args, &scheduler, encoding)?;
             let config = scheduler.change_config(ConfigChange::PutRule(rule.clone())).await?;
+            super::status::warn_of_impossible_placement(connection).await;
             if let Some(count) = voting_replicas(&rule, &config.rules) {
                 let replicas = counted(count.into(), "voting replica");
                 note(&format!(

@@ -2,15 +2,21 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kiva_base::ClusterVersion;
+use kiva_client::rpc::{ClusterNode, NodeVersion};
+use kiva_client::{SchedulerClient, SchedulerError};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Colour, Output, Table, printable};
+use kiva_console::output::{Colour, Output, Table, note, printable};
 use kiva_status::page::JSON_PATH;
 use kiva_status::tables::{self, StatusTable};
 use kiva_status::{ClusterHealth, StatusDocument};
 use serde_json::Value;
 
 use super::http::{JsonClient, no_answer};
+
+/// Version from which every member serves the status, also in `kiva etcd`.
+const ALL_HAVE_STATUS: ClusterVersion = ClusterVersion(6);
 
 /// Runs the command. The exit status is 1 unless the cluster is healthy.
 pub(crate) async fn run(
@@ -25,6 +31,35 @@ pub(crate) async fn run(
         show(&status, out)?
     }
     Ok(if status.health == ClusterHealth::Healthy { ExitStatus::Done } else { ExitStatus::Refused })
+}
+
+/// Returns the status as the scheduler's leader has it; `None` if a member is too old for that.
+pub(super) async fn of_leader(
+    connection: &ConnectionArgs,
+    scheduler: &SchedulerClient,
+) -> Result<Option<StatusDocument>, CliError> {
+    let error = match fetch(connection).await {
+        Ok((_, status)) if status.fault_tolerance.is_some() => return Ok(Some(status)),
+        Ok((_, status)) => CliError::refused(status.summary),
+        Err(error) => error,
+    };
+    let has_status = |it: &NodeVersion| {
+        matches!(it.node, ClusterNode::Store(_))
+            || it.report.is_some_and(|it| it.binary >= ALL_HAVE_STATUS)
+    };
+    match scheduler.upgrade_status().await {
+        Ok(upgrade) if upgrade.nodes.iter().all(has_status) => Err(error),
+        Ok(_) | Err(SchedulerError::Refused(_)) => Ok(None),
+        Err(_) => Err(error),
+    }
+}
+
+/// Warns of the rules and settings that the stores cannot satisfy, after a change.
+pub(super) async fn warn_of_impossible_placement(connection: &ConnectionArgs) {
+    let messages = fetch(connection).await.map(|(_, status)| status.messages).unwrap_or_default();
+    for message in messages.iter().filter(|it| it.name == "placement_impossible") {
+        note(&printable(&format!("warning: {} {}", message.text, message.advice)));
+    }
 }
 
 /// Asks all members at once. One that reaches no leader is believed only if no other does.

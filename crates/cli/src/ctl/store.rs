@@ -101,9 +101,7 @@ pub(crate) async fn run(
         StoreCommand::Remove { store, cancel } => {
             describe(&scheduler.remove_store(store, cancel).await?, out)
         }
-        StoreCommand::Drain(ref args) => {
-            drain::run(args, &scheduler, connection.timeout, out).await
-        }
+        StoreCommand::Drain(ref args) => drain::run(args, &scheduler, connection, out).await,
         StoreCommand::Compact(ref args) => compact::run(args, &scheduler, connection, out).await,
         StoreCommand::Label { store, ref labels } => {
             let labels: Vec<_> =

@@ -75,7 +75,7 @@ async fn execute(
     let connect = async || connection.connect(connection.options()).await.map(|it| it.scheduler());
     let status = match &args.command {
         UpgradeCommand::Pods(args) => return pods::run(args, connection, out).await,
-        UpgradeCommand::Check => return check::run(&connect().await?, out).await,
+        UpgradeCommand::Check => return check::run(connection, &connect().await?, out).await,
         UpgradeCommand::Status => connect().await?.upgrade_status().await?,
         UpgradeCommand::Finish => finish(&connect().await?, connection.timeout).await?,
         UpgradeCommand::Hold => connect().await?.change_upgrade(UpgradeAction::Hold).await?,

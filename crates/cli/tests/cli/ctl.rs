@@ -228,7 +228,7 @@ fn administrators_change_the_scheduler_configuration() {
         (&["keyspace", "list"], "DEFAULT"),
         (&["hot", "read"], "hottest regions"),
         (&["hot", "write"], "hottest regions"),
-        (&["region", "why", "2"], "its peers are placed as desired"),
+        (&["region", "why", "2"], "it has 1 of 3 voters, but every store in service"),
         (&["operator", "add", "transfer-leader", "2", &store], "success"),
         (&["operator", "history"], "source"),
     ] {

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use crate::cluster::{POLLS_MAX, TestDir, replicated};
+use crate::monitoring::eventually;
 use crate::process::{Server, kiva};
 
 /// Polls the status until it has a property.
@@ -43,11 +44,13 @@ fn the_status_follows_the_loss_of_stores() {
     assert!(result.stdout.starts_with("Unavailable: no store has joined yet.\n"), "{result:?}");
     let mut stores = Vec::from(["a", "b", "c"].map(|name| dir.store(name, &scheduler)));
     replicated(&scheduler, 3);
-    status_when(&scheduler, |it| it["health"] == "healthy");
     let summary = "Healthy. It can lose 1 store, but no scheduler member.";
-    assert!(scheduler.ctl(&["status"]).done().starts_with(summary));
-    let page = get(&scheduler.address, "/");
-    assert!(page.contains(&format!("<h1>{summary}</h1>")), "{page}");
+    // A follower may lag at any moment.
+    let text =
+        eventually(|| Some(scheduler.ctl(&["status"])).filter(|it| it.stdout.starts_with(summary)));
+    assert_eq!(text.code, Some(0));
+    let heading = format!("<h1>{summary}</h1>");
+    let page = eventually(|| Some(get(&scheduler.address, "/")).filter(|it| it.contains(&heading)));
     assert!(page.contains("content-security-policy: default-src 'none'"), "{page}");
     assert!(stores.iter().all(|store| page.contains(&store.address)), "{page}");
 

@@ -9,7 +9,7 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::replicated;
+use crate::cluster::{TestDir, objects, replicated};
 use crate::monitoring::{eventually, get, is_alive_but_not_ready};
 use crate::process::{Server, kiva};
 
@@ -24,6 +24,10 @@ fn wait_for_status(server: &Server, holds: impl Fn(&Value) -> bool) {
 
 fn wait_until_ready(address: &str) {
     eventually(|| (get(address, "/readyz").0 == 200).then_some(()));
+}
+
+fn wait_for_check(server: &Server) {
+    eventually(|| (server.ctl(&["upgrade", "check"]).code == Some(0)).then_some(()));
 }
 
 /// Starts the only member of a cluster.
@@ -83,7 +87,7 @@ fn a_held_upgrade_keeps_new_features_disabled_until_it_is_resumed() {
 fn a_drained_store_leads_nothing_until_the_drain_is_cancelled() {
     let server = Server::playground(&[]);
     replicated(&server, 3);
-    server.ctl(&["upgrade", "check"]).done();
+    wait_for_check(&server);
     let stores = server.ctl(&["store", "list", "--json"]).done();
     let stores = stores.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let store = stores.max_by_key(|store| store["leaders"].as_u64()).unwrap();
@@ -103,10 +107,68 @@ fn a_drained_store_leads_nothing_until_the_drain_is_cancelled() {
     is_alive_but_not_ready(status_address, "[-]drain");
     server.ctl(&["raw", "put", "k", "v"]).done();
 
+    let stores = objects(&server.ctl(&["store", "list", "--json"]).done());
+    let other = stores.iter().find(|it| it["id"] != store["id"]).unwrap()["id"].to_string();
+    let second_drain = || server.ctl(&["store", "drain", &other, "--timeout=2"]).stderr;
+    eventually(|| second_drain().contains("cannot stop").then_some(()));
+    assert_eq!(draining(), [id.as_str()]);
+
     server.ctl(&["store", "drain", &id, "--cancel"]).done();
     assert_eq!(draining(), [""; 0]);
     wait_until_ready(status_address);
     assert_eq!(server.ctl(&["store", "drain", "999"]).code, Some(1));
+}
+
+#[test]
+fn no_store_can_stop_while_another_reaches_only_the_scheduler() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let [_first, second, third] = ["a", "b", "c"].map(|name| dir.store(name, &scheduler));
+    replicated(&scheduler, 3);
+    wait_for_check(&scheduler);
+    assert!(third.signal(Signal::TERM).status.success());
+
+    let [nowhere, probes] = [(); 2].map(|()| kiva_launcher::free_address());
+    let command = format!(
+        "store --addr 127.0.0.1:0 --advertise-addr {nowhere} --status-addr {probes} \
+         --schedulers {} --data-dir {}",
+        scheduler.address,
+        dir.path("c")
+    );
+    let third = Server::start(&Vec::from_iter(command.split(' ')));
+    scheduler.ctl(&["raw", "put", "k", "v"]).done();
+    let drain = || scheduler.ctl(&["store", "drain", &second.address, "--timeout=3"]);
+    eventually(|| drain().stderr.contains("would have to wait").then_some(()));
+    let check = scheduler.ctl(&["upgrade", "check"]);
+    assert!(check.code == Some(1) && check.stdout.contains("would have to wait"), "{check:?}");
+    is_alive_but_not_ready(&probes, "[-]caught_up");
+
+    third.kill();
+    let _third = dir.store("c", &scheduler);
+    wait_for_check(&scheduler);
+    for store in objects(&scheduler.ctl(&["store", "list", "--json"]).done()) {
+        wait_until_ready(store["status_address"].as_str().unwrap());
+    }
+}
+
+/// One of two voters cannot win an election, so it leads only by a transfer.
+#[test]
+fn a_stopping_store_hands_its_leaders_over_with_or_without_the_scheduler() {
+    for change in ["resume", "pause"] {
+        let dir = TestDir::new();
+        let scheduler = dir.scheduler("one");
+        scheduler.ctl(&["config", "set", "election-timeout-ms", "5000"]).done();
+        scheduler.ctl(&["scheduler", change, "leaders"]).done();
+        let [first, second] = ["a", "b"].map(|name| dir.store(name, &scheduler));
+        let regions = replicated(&scheduler, 2).len();
+        assert!(first.signal(Signal::TERM).status.success());
+        eventually(|| {
+            let stores = objects(&scheduler.ctl(&["store", "list", "--json"]).done());
+            stores
+                .into_iter()
+                .find(|it| it["address"] == second.address && it["leaders"] == regions)
+        });
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::cluster::{TestDir, objects, replicated};
-use crate::monitoring::eventually;
+use crate::monitoring::{eventually, scrape};
 use crate::process::{Server, kiva};
 
 /// Returns the zone of the first region's leader, and the name of the scheduler's.
@@ -24,11 +24,17 @@ fn all_leaders_follow_the_preferred_zone() {
     set("election-timeout-ms", "1000").done();
     set("snapshot-bytes-per-second", "8000000").done();
     set("isolation-level", "zone").done();
-    for (zones, zone, member) in [("c,b", "c", "scheduler-2"), ("b", "b", "scheduler-1")] {
+    for (zones, zone, member) in [("c,b", "c", 2), ("b", "b", 1)] {
+        let address = server.address.split(',').nth(member).unwrap();
+        let member = &*format!("scheduler-{member}");
         set("leader-zones", zones).done();
         eventually(|| leaders(&server).filter(|found| *found == (zone.into(), member.into())));
+        eventually(|| (scrape(address)["kiva_etcd_is_leader"] > 0.0).then_some(()));
         server.ctl(&["txn", "put", zone, &"x".repeat(1_000)]).done();
     }
+
+    let rule = server.ctl(&["rule", "put", "far", "--count=1", "--role=learner", "--on=zone=d"]);
+    assert!(rule.stderr.contains("the rule `far` cannot be met"), "{rule:?}");
 
     let directory = TestDir::new();
     let backup = |zone| server.ctl(&["backup", "create", &directory.path("b"), "--zone", zone]);

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::sync::atomic::Ordering;
 
 use kiva_base::split_mix::mix;
 use kiva_base::{Feature, IgnorePoison, Moment, Peer, PeerRole, StoreId, Timestamp};
@@ -55,7 +54,9 @@ impl StoreAgent {
             self.clock().sleep(HANDOVER_INTERVAL).await;
             let now = self.clock().now();
             let contact = *contact.lock().ignore_poison();
-            let can_lead = contact.is_steady(now) && !self.is_draining.load(Ordering::Relaxed);
+            let can_lead = contact.is_steady(now)
+                && !self.lifecycle.is_draining()
+                && !self.log.is_disk_space_low();
             router.handover().set_own(can_lead.then(|| self.executor.newest_timestamp()));
             let offers = router.handover().take_received();
             if !contact.is_lost(now)

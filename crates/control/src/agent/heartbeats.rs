@@ -12,6 +12,7 @@ use kiva_base::{DiskHealth, IgnorePoison, KeyRange, RegionId, Timestamp};
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::placement::RegionReport;
 use kiva_scheduler::StoreStats;
+use kiva_scheduler::cluster::FreeSpace;
 use kiva_scheduler::limits::{RESOLVED_TS_INTERVAL, SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT};
 use kiva_scheduler::log_loss::LogReport;
 
@@ -32,12 +33,13 @@ struct LastHeartbeat {
     written: u64,
 }
 
-/// Reasons to move leaders away from a slow store.
+/// Reasons to move leaders away from a store.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct StoreSlowness {
     disk: DiskHealth,
     /// Committed entries wait for the engine.
     is_busy: bool,
+    space: Option<FreeSpace>,
 }
 
 impl StoreAgent {
@@ -202,6 +204,7 @@ impl StoreAgent {
         StoreSlowness {
             disk: self.log.slow_store().health(now),
             is_busy: self.executor.router().apply_delay().is_slow(now),
+            space: self.machine.space().map(FreeSpace::of),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use futures_channel::oneshot;
 use kiva_api::placement::VersionReport;
+use kiva_base::clock::with_timeout;
 use kiva_base::{ClusterVersion, IgnorePoison, RegionId, Timestamp};
 use kiva_scheduler::limits::VERSION_REPORT_INTERVAL;
 use kiva_scheduler::node_report::NodeReport;
@@ -34,12 +35,13 @@ impl StoreAgent {
                 self.executor.router().set_election_timeout(verdict.election_timeout);
                 self.snapshot_rate.set(verdict.snapshot_rate);
             }
+            self.machine.on_verdict(answer.as_ref().ok().map(|it| it.is_behind), in_use);
             // An older leader lacks the call, and knows of no drain.
             let NodeVerdict { time_ms, cluster_version, is_draining, .. } = answer
                 .inspect_err(|error| tracing::debug!(%error, "versions not reported"))
                 .unwrap_or_default();
             self.machine.clock.on_cluster_time(time_ms, sent);
-            match (self.is_draining.swap(is_draining, Ordering::Relaxed), is_draining) {
+            match (self.lifecycle.is_draining.swap(is_draining, Ordering::Relaxed), is_draining) {
                 (false, true) => tracing::info!("draining: leaders move to other stores"),
                 (true, false) => tracing::info!("the drain has ended"),
                 _ => {}
@@ -47,7 +49,8 @@ impl StoreAgent {
             if let Some(version) = cluster_version.filter(|version| *version > in_use) {
                 self.raise_version(version).await;
             }
-            self.clock().sleep(VERSION_REPORT_INTERVAL).await;
+            with_timeout(self.clock(), VERSION_REPORT_INTERVAL, self.lifecycle.stopping.notified())
+                .await;
         }
     }
 
@@ -59,8 +62,13 @@ impl StoreAgent {
         let hints = self.executor.concurrency_manager().gc_hints();
         let oldest_read = hints.take_oldest_read();
         let requested_safe_point = hints.take_requested_safe_point();
-        let report =
-            NodeReport { leaderless, oldest_read, requested_safe_point, ..self.machine.report() };
+        let report = NodeReport {
+            lags: self.executor.router().follower_lags(),
+            leaderless,
+            oldest_read,
+            requested_safe_point,
+            ..self.machine.report()
+        };
         let answer = self.scheduler.report_node(self.store.id, versions, report).await;
         // The next report repeats the hints of a lost one.
         if answer.is_err() {

@@ -9,14 +9,17 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, select_biased};
 use kiva_api::placement::{ClusterNode, VersionReport};
-use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, ClusterId, ClusterVersion, IgnorePoison, StoreId};
+use kiva_base::clock::{BoxFuture, with_timeout};
+use kiva_base::{Clock, ClusterId, ClusterVersion, IgnorePoison, Moment, StoreId};
 use kiva_kv::BlockingPool;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
-use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL};
+use kiva_scheduler::limits::{
+    LEADERSHIP_TRANSFER_MAX, SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL,
+};
 use kiva_scheduler::machine_monitor::MachineMonitor;
+use kiva_scheduler::node_history::NodeFailures;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::replica::REGION;
 use kiva_scheduler::state::{load_config, load_members, load_version};
@@ -30,6 +33,7 @@ use crate::answers::LeaderAnswers;
 use crate::cluster_version;
 use crate::gc::{GcPort, run_rounds};
 use crate::limits::{FOUNDING_DOUBT_MAX, GC_INTERVAL, GENERATION_INTERVAL, MEMBER_CHECK_INTERVAL};
+use crate::port::NodeVerdict;
 use crate::signal::Signal;
 
 /// Cluster-wide settings in the configuration file of this member.
@@ -99,6 +103,9 @@ pub struct MemberAgent {
     groups: Arc<MemberGroups>,
     ports: MemberPorts,
     options: MemberOptions,
+    /// Asks for a report at once, and tells of its end.
+    stopping: Signal,
+    reported: Signal,
 }
 
 /// Current leader, with a signal for each task that waits for a change.
@@ -108,6 +115,8 @@ struct LeaderWatch<'a> {
     leader: Mutex<KnownLeader>,
     /// True once any leader was known.
     has_had_leader: AtomicBool,
+    /// Failures of nodes in the last answer of a leader, with its time.
+    failures: Mutex<(Vec<NodeFailures>, Moment)>,
     settings: Signal,
     reports: Signal,
     rounds: Signal,
@@ -122,7 +131,15 @@ pub fn open(
     options: MemberOptions,
 ) -> MemberAgent {
     let groups = Arc::new(MemberGroups::new(ports.replica.clone(), &member, &options));
-    MemberAgent { member, ident, groups, ports, options }
+    MemberAgent {
+        member,
+        ident,
+        groups,
+        ports,
+        options,
+        stopping: Signal::default(),
+        reported: Signal::default(),
+    }
 }
 
 impl MemberAgent {
@@ -143,6 +160,7 @@ impl MemberAgent {
             groups: &self.groups,
             leader: Mutex::new(KnownLeader::Unknown),
             has_had_leader: false.into(),
+            failures: Mutex::default(),
             settings: Signal::default(),
             reports: Signal::default(),
             rounds: Signal::default(),
@@ -175,9 +193,14 @@ impl MemberAgent {
         Err(end)
     }
 
-    /// Hands the leadership over, so that a shutdown costs no election timeout.
-    pub async fn transfer_leadership(&self) {
-        self.leader_loop().transfer_leadership().await;
+    /// Announces a shutdown, and hands both groups over, so that it costs no election timeout.
+    pub async fn resign(&self) {
+        self.ports.machine.set_stopping();
+        self.reported.notified().now_or_never();
+        self.stopping.notify();
+        // The answer names the best successors. Without one, any will do.
+        with_timeout(&*self.member.clock, LEADERSHIP_TRANSFER_MAX, self.reported.notified()).await;
+        self.groups.hand_over(|_| true).await;
     }
 
     /// Restarts a task that cannot read the records, as long as another member may repair them.
@@ -346,43 +369,60 @@ impl MemberAgent {
     /// Follows the cluster's version, time and timing. The leader also finishes an upgrade that is
     /// due.
     async fn report(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
+        let clock = &self.member.clock;
         let mut in_use = ClusterVersion::OLDEST;
         loop {
             in_use = self.save_version(in_use).await?;
             let versions = VersionReport { binary: ClusterVersion::CURRENT, in_use };
             let config = load_config(&*self.member.engine.snapshot())?;
             self.groups.set_election_timeout(config.unwrap_or_default().election_timeout);
-            let zone = self.options.zone.clone();
-            let machine = NodeReport { zone, ..self.ports.machine.report() };
-            let clock = &self.ports.machine.clock;
-            let sent = clock.now();
-            let set_time = |ms: Option<u64>| clock.on_cluster_time(ms.unwrap_or(0), sent);
-            let receivers = match watch.leader() {
-                KnownLeader::Loading(own) | KnownLeader::Local(own) => {
-                    let scheduler = own.scheduler;
-                    let node = ClusterNode::Member(self.ident.store);
-                    // Both fail only if the member is losing its leadership.
-                    let _ = scheduler.on_version_report(node, versions);
-                    let machine = NodeReport { is_leader: true, ..machine.clone() };
-                    set_time(scheduler.on_node_report(node, machine));
-                    let delay = self.options.settings.upgrade_delay;
-                    let _ = scheduler.finish_upgrade_after(delay).await;
-                    Vec::new()
-                }
-                leader => self.other_members(&leader)?,
-            };
+            if let KnownLeader::Loading(own) | KnownLeader::Local(own) = watch.leader() {
+                // It fails only if the member is losing its leadership.
+                let _ =
+                    own.scheduler.finish_upgrade_after(self.options.settings.upgrade_delay).await;
+            }
             let reporting = async {
-                if let Some(leader) = receivers.first() {
-                    set_time(self.member.calls.report(leader, self.ident, versions, machine).await);
+                if let Some(verdict) = self.send_report(&watch.leader(), versions).await? {
+                    *watch.failures.lock().ignore_poison() = (verdict.failures, clock.now());
+                    for member in verdict.better_leaders {
+                        self.groups.hand_over(|it| it == member).await;
+                    }
                 }
-                self.member.clock.sleep(VERSION_REPORT_INTERVAL).await;
+                self.reported.notify();
+                clock.sleep(VERSION_REPORT_INTERVAL).await;
+                Ok::<_, MemberError>(())
             };
             // A new leader may need this clock before its first timestamp.
             select_biased! {
+                () = self.stopping.notified().fuse() => {}
                 () = watch.reports.notified().fuse() => {}
-                () = reporting.fuse() => {}
+                reported = reporting.fuse() => reported?,
             }
         }
+    }
+
+    /// Reports to the leader, and follows its time. Returns `None` without an answer.
+    async fn send_report(
+        &self,
+        leader: &KnownLeader,
+        versions: VersionReport,
+    ) -> Result<Option<NodeVerdict>, MemberError> {
+        let zone = self.options.zone.clone();
+        let report =
+            NodeReport { zone, lags: self.groups.follower_lags(), ..self.ports.machine.report() };
+        let clock = &self.ports.machine.clock;
+        let sent = clock.now();
+        let verdict = if let KnownLeader::Loading(own) | KnownLeader::Local(own) = leader {
+            let report = NodeReport { is_leader: true, ..report };
+            own.report_node(ClusterNode::Member(self.ident.store), versions, report).ok()
+        } else if let Some(address) = self.other_members(leader)?.first() {
+            self.member.calls.report(address, self.ident, versions, report).await
+        } else {
+            return Ok(None);
+        };
+        clock.on_cluster_time(verdict.as_ref().map_or(0, |it| it.time_ms), sent);
+        self.ports.machine.on_verdict(verdict.as_ref().map(|it| it.is_behind), versions.in_use);
+        Ok(verdict)
     }
 
     /// Saves the version of the applied records if it is above `saved`, and returns the newer one.
@@ -431,6 +471,8 @@ impl LeaderObserver for LeaderWatch<'_> {
     fn on_leader_change(&self, leader: SchedulerLeader) {
         self.set_leader(match leader {
             SchedulerLeader::Local(scheduler) => {
+                let (failures, told) = &*self.failures.lock().ignore_poison();
+                scheduler.inherit_failures(failures, *told);
                 KnownLeader::Loading(LeaderAnswers::new(scheduler))
             }
             SchedulerLeader::Remote(member) => KnownLeader::Remote(member),

@@ -8,7 +8,7 @@
 //! A member gains its vote in etcd's group first, and leaves that group first. So it can always
 //! restart while either group needs its vote.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use kiva_etcd::pb::{self, Op};
 use kiva_etcd::{EtcdError, EtcdMember, EtcdResult, REGION, local_replica};
 use kiva_raftlog::Log;
 use kiva_raftstore::meta::save_initial_region;
+use kiva_raftstore::placement::FollowerLag;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::leadership::LeaderLoop;
@@ -87,6 +88,26 @@ impl MemberGroups {
         self.scheduler.set_election_timeout(timeout);
         if let Some(etcd) = self.etcd.get() {
             etcd.router().set_election_timeout(timeout);
+        }
+    }
+
+    fn routers(&self) -> impl Iterator<Item = &Router> {
+        self.etcd.get().map(|etcd| etcd.router()).into_iter().chain([&self.scheduler])
+    }
+
+    /// Returns the members that are down or pending in the groups that this one leads.
+    pub(super) fn follower_lags(&self) -> BTreeMap<StoreId, FollowerLag> {
+        let mut sums = BTreeMap::new();
+        for (member, lag) in self.routers().flat_map(Router::follower_lags) {
+            *sums.entry(member).or_default() += lag;
+        }
+        sums
+    }
+
+    /// Hands the groups that this member leads to one of these, if it has caught up.
+    pub(super) async fn hand_over(&self, is_wanted: impl Fn(StoreId) -> bool) {
+        for router in Vec::from_iter(self.routers().cloned()) {
+            LeaderLoop::new(router, self.clock.clone()).transfer_to(&is_wanted).await;
         }
     }
 
@@ -273,6 +294,13 @@ impl MemberGroups {
         {
             self.clock.sleep(TICK).await;
         }
+        // A recovery has made this learner the only member.
+        while self.etcd_voters() == [id]
+            && self.stays_learner(id.get())
+            && self.set_learner(id.get(), false).await.is_err()
+        {
+            self.clock.sleep(TICK).await;
+        }
         let votes = || self.etcd_voters().contains(&id) && voters(&self.scheduler).contains(&id);
         while !votes() && !self.stays_learner(id.get()) {
             self.clock.sleep(RETRY_INTERVAL).await;
@@ -294,7 +322,7 @@ impl MemberGroups {
     }
 
     /// Hands the leadership over, if this member has it.
-    pub async fn transfer_leadership(&self) {
+    async fn transfer_leadership(&self) {
         let router = self.etcd().router().clone();
         LeaderLoop::new(router, self.clock.clone()).transfer_leadership().await;
     }

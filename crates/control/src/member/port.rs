@@ -9,6 +9,8 @@ use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::wire::WireError;
 use kiva_scheduler::{ClusterSettings, JoinRequest, Member};
 
+use crate::port::NodeVerdict;
+
 /// Reasons why a member could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolError {
@@ -87,14 +89,14 @@ pub trait MemberCalls: Send + Sync {
         request: JoinRequest,
     ) -> Result<Enrolled, EnrolError>;
 
-    /// Reports to the leader, through any client address. Returns the cluster time, if known.
+    /// Reports to the leader, through any client address.
     async fn report(
         &self,
         address: &str,
         sender: StoreIdent,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> Option<u64>;
+    ) -> Option<NodeVerdict>;
 
     /// Describes what is at an address where no member answers, for the log.
     async fn describe(&self, _address: &str) -> String {

@@ -108,6 +108,7 @@ impl PeerFsm {
             && !self.is_removed()
             && self.is_idle()
             && self.split.is_idle()
+            && self.transfer.is_none()
             && self.voter_check.is_none()
             && self.copy_check.is_none()
             && !self.has_unfit_member()

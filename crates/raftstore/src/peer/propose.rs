@@ -2,10 +2,8 @@
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use kiva_base::{Epoch, PeerId, Region, RegionError, RegionId};
-use kiva_raft::{
-    Index, MembershipChange, NodeId, ProposeError as RaftError, Proposed, ReadError, TransferError,
-};
+use kiva_base::{Epoch, Region, RegionError, RegionId};
+use kiva_raft::{Index, MembershipChange, ProposeError as RaftError, Proposed, ReadError};
 use smallvec::smallvec;
 
 use super::follower_read::{self, encode_read_context};
@@ -15,8 +13,7 @@ use crate::flaw::StoreFlaw;
 use crate::limits::{BATCHED_WRITES_MAX, TRANSFER_WAIT_TICKS_MAX};
 use crate::merge::{self, apply_merge_step, check_can_change_members};
 use crate::message::{AdminCommand, AdminRequest, ReadIndexRequest};
-use crate::meta::{node_id, peer_id};
-use crate::proposal::{Completion, Completions, ProposalError, WriteProposal};
+use crate::proposal::{Completion, Completions, WriteProposal};
 
 impl PeerFsm {
     /// Adds a write to this iteration.
@@ -192,7 +189,9 @@ impl PeerFsm {
             return;
         }
         match command {
-            AdminCommand::TransferLeader(to) => completion.complete(self.transfer_leader(to)),
+            AdminCommand::TransferLeader(to) => {
+                completion.complete(self.transfer_leader(to).map_err(Into::into))
+            }
             AdminCommand::Merge(target) => {
                 let step = merge::MergeStep::Prepare { epoch, target: *target };
                 let is_possible =
@@ -251,30 +250,6 @@ impl PeerFsm {
         }
     }
 
-    fn transfer_leader(&mut self, to: kiva_base::Peer) -> Result<(), ProposalError> {
-        let refuse = |reason: String| Err(RegionError::Other(reason).into());
-        if self.is_unfit(to.id) {
-            return refuse(format!("peer {} is damaged, and not repaired yet", to.id));
-        }
-        let progress = self.node.status().progress;
-        let target = progress.iter().find(|progress| progress.id == node_id(to.id));
-        // A transfer holds up all writes until the target has caught up, which a snapshot would
-        // make too long.
-        if let Some(target) = target
-            && target.matched < self.hot.state.truncated.index
-        {
-            return refuse(format!("peer {} is still receiving a snapshot", to.id));
-        }
-        self.propose_unlogged_writes();
-        match self.node.transfer_leadership(node_id(to.id)) {
-            Ok(()) => Ok(()),
-            Err(TransferError::NoLeader) => Err(self.not_leader().into()),
-            Err(TransferError::NotVoter { .. }) => {
-                refuse(format!("peer {} is not a voter of region {}", to.id, self.region))
-            }
-        }
-    }
-
     pub(super) fn removes_leader(&self, changes: &[PeerChange]) -> bool {
         changes.iter().any(|change| match change {
             PeerChange::Remove(peer) => peer.id == self.peer.id,
@@ -282,36 +257,6 @@ impl PeerFsm {
                 peer.id == self.peer.id && peer.role != kiva_base::PeerRole::Voter
             }
         })
-    }
-
-    /// Transfers leadership and refuses the removal of this leader, to be repeated at the new one.
-    /// A leader does not remove itself: in a group of two, the other peer might never learn that it
-    /// is the only member now.
-    fn transfer_before_removal(&mut self) -> RegionError {
-        match self.transfer_to_best_follower(|_| true) {
-            Some(target) => {
-                RegionError::NotLeader { region: self.region, leader: self.peer_by_node_id(target) }
-            }
-            None => {
-                let reason = "the leader cannot be removed while no other peer can lead";
-                RegionError::Other(reason.into())
-            }
-        }
-    }
-
-    /// Transfers leadership to the active voter with the longest log, among those that `may_lead`.
-    pub(super) fn transfer_to_best_follower(
-        &mut self,
-        may_lead: impl Fn(PeerId) -> bool,
-    ) -> Option<NodeId> {
-        let progress = self.node.status().progress;
-        let target = progress
-            .iter()
-            .filter(|progress| progress.id != self.node.id() && may_lead(peer_id(progress.id)))
-            .filter(|progress| !progress.is_learner && progress.is_active)
-            .max_by_key(|progress| progress.matched)?;
-        self.propose_unlogged_writes();
-        self.node.transfer_leadership(target.id).ok().map(|()| target.id)
     }
 
     /// Sends the commit index to the followers that lack it.

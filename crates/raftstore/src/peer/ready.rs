@@ -1,19 +1,16 @@
 //! Converts the output of Raft into the outbox of the iteration.
 
 use kiva_base::{IgnorePoison, Peer};
-use kiva_raft::{
-    Body, LogWrite, Message, ProgressStatus, ReadOutcome, Ready, SnapshotOutcome, Status,
-};
+use kiva_raft::{Body, LogWrite, Message, ReadOutcome, Ready, SnapshotOutcome};
 
 use super::committed::IngestPhase;
 use super::safe_ts::SAFE_TS_CONTEXT;
 use super::storage::SnapshotView;
-use super::{FollowerReport, PeerFsm, PeerPhase};
+use super::{PeerFsm, PeerPhase};
 use crate::flaw::StoreFlaw;
 use crate::message::{AfterSync, ApplyMsg, BackgroundTask, Outbox};
 use crate::meta::{self, node_id};
 use crate::options::Options;
-use crate::placement::RegionReport;
 use crate::transport::{Content, Envelope, OutgoingSnapshot, may_create};
 
 impl PeerFsm {
@@ -30,6 +27,7 @@ impl PeerFsm {
             self.advance_split(options, out);
             self.advance_merge(out);
             self.advance_repair(options, out);
+            self.advance_transfer(options);
             self.advance_copy_check(options, out);
             self.advance_voter_check(options);
         }
@@ -193,62 +191,5 @@ impl PeerFsm {
         }
         let refusal = self.not_leader();
         self.reads.on_answer(&context, index, &refusal);
-    }
-
-    /// Reports the region when a report is due, or when the state of a follower has changed.
-    fn maybe_report(&mut self, options: &Options, out: &mut Outbox) {
-        let is_due = self.clock.ticks_until_report == 0;
-        let is_follower_check_due = self.clock.is_follower_check_due(options.election_ticks);
-        if !is_due && !is_follower_check_due && self.reported_followers.pending.is_empty()
-            || !self.are_removals_durable()
-        {
-            return;
-        }
-        if is_follower_check_due {
-            self.clock.followers_checked_at = self.clock.ticks;
-        }
-        let Some(record) = self.record.clone() else { return };
-        let status = self.node.status();
-        let followers = self.follower_report(&status, is_follower_check_due);
-        if !is_due && followers == self.reported_followers {
-            return;
-        }
-        self.clock.ticks_until_report = options.report_ticks;
-        let hibernated_ticks = u32::try_from(self.clock.hibernated_ticks).unwrap_or(u32::MAX);
-        let for_seconds = |peer: &Peer| {
-            let known = status.progress.iter().find(|progress| progress.id == node_id(peer.id));
-            let ticks =
-                known.map_or(0, |progress| progress.silence.saturating_add(hibernated_ticks));
-            (options.tick * ticks).as_secs()
-        };
-        let down = followers.down.iter().map(|peer| (*peer, for_seconds(peer))).collect();
-        // With its current role: the peer may have been created as a learner.
-        let leader = record.region.peers.iter().find(|peer| peer.id == self.peer.id);
-        let leader = leader.copied().unwrap_or(self.peer);
-        out.reports.push(RegionReport {
-            record,
-            leader,
-            term: kiva_base::RaftTerm(self.node.term().0),
-            down,
-            pending: followers.pending.clone(),
-            approximate_size: self.split.size.current(),
-            load: self.load_tracker.load(),
-        });
-        self.reported_followers = followers;
-    }
-
-    /// Returns the followers that need a snapshot and, if `look`, those that have been silent for
-    /// an election timeout.
-    fn follower_report(&self, status: &Status, look: bool) -> FollowerReport {
-        let others = status.progress.iter().filter(|progress| progress.id != status.id);
-        let named = |progress: &ProgressStatus| self.peer_by_node_id(progress.id);
-        let behind =
-            others.clone().filter(|progress| progress.matched < self.hot.state.truncated.index);
-        let pending = behind.filter_map(named).collect();
-        if !look {
-            return FollowerReport { down: self.reported_followers.down.clone(), pending };
-        }
-        let down = others.filter(|progress| !progress.is_active).filter_map(named).collect();
-        FollowerReport { down, pending }
     }
 }

@@ -5,6 +5,7 @@ mod consistency_check;
 mod crash;
 mod hibernate;
 mod ingest;
+mod lag;
 mod leader_memory;
 mod loops;
 mod members;

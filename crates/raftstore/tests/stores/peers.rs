@@ -308,6 +308,8 @@ fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
             // The transfer fails. The same leader continues, and executes the write.
             cluster.tick(20);
             assert_eq!(cluster.poll(&mut write), Some(Ok(())));
+            cluster.heal();
+            cluster.tick(4);
             continue;
         }
         cluster.heal();

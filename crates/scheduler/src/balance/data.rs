@@ -108,7 +108,7 @@ impl<'a> ClusterBounds<'a> {
 }
 
 fn must_shed(store: &StoreCondition) -> bool {
-    store.free_space() == FreeSpace::Critical
+    store.free_space() >= FreeSpace::Critical
 }
 
 /// Plans to move the region's peer away from `source`. Returns the plan and the data of the target

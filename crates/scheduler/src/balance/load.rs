@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use kiva_base::{Moment, RegionId, StoreId};
 
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, FreeSpace};
 use crate::limits::{LOAD_MOVE_COOLDOWN, LOAD_TOLERANCE_PERCENT};
 use crate::operator::OperatorPlan;
 use crate::regions::{RegionHeartbeat, RegionMap};
@@ -179,12 +179,10 @@ fn plan_move(
         stores.filter(helps).min_by_key(|store| (loads.get(store).copied(), *store))
     };
     let found = |to, plan| Some(LoadMove { region: region.id, plan, kind, from, to });
+    let leader = cluster.candidate(report, report.leader?.store)?;
     let can_lead = |store: &StoreId| {
-        cluster.stores.get(store).is_some_and(|store| store.can_lead() && !store.sheds_leaders())
-            && cluster.rules_allow_leader(region, *store)
-            && report
-                .leader
-                .is_none_or(|it| cluster.zone_rank(*store) <= cluster.zone_rank(it.store))
+        let candidate = cluster.candidate(report, *store).filter(|it| it.space == FreeSpace::Ample);
+        candidate.is_some_and(|it| it.may_replace(&leader).is_some())
     };
     if kind == LoadKind::Read {
         // A leader transfer moves no data, so it is preferred.

@@ -28,6 +28,26 @@ pub enum FreeSpace {
     Low,
     /// Its peers should leave.
     Critical,
+    /// It refuses writes.
+    Full,
+}
+
+impl FreeSpace {
+    /// Returns the state of a disk.
+    pub fn of(space: Space) -> Self {
+        match space.low_watermark() {
+            reserve if space.free < reserve => Self::Full,
+            reserve if space.free < reserve + reserve / 2 => Self::Critical,
+            reserve if space.free < 2 * reserve => Self::Low,
+            _ => Self::Ample,
+        }
+    }
+
+    /// Returns true if a disk is so close to a worse state that new leaders might leave again.
+    pub(crate) fn is_borderline(space: Space) -> bool {
+        let free = space.free.saturating_sub(space.low_watermark() / 8);
+        Self::of(Space { free, ..space }) != Self::of(space)
+    }
 }
 
 /// Returns the size of a disk relative to the largest one. An unknown size counts as that.
@@ -70,11 +90,12 @@ impl StoreCondition {
     /// Returns the state of the disk, once the peers that are leaving have left.
     pub fn free_space(&self) -> FreeSpace {
         let free = self.stats.available.saturating_add(self.growth_bytes.min(0).unsigned_abs());
-        match self.reserve() {
-            reserve if free < reserve + reserve / 2 => FreeSpace::Critical,
-            reserve if free < 2 * reserve => FreeSpace::Low,
-            _ => FreeSpace::Ample,
-        }
+        FreeSpace::of(Space { total: self.stats.capacity, free })
+    }
+
+    /// Returns the space of the disk now. Leaders do not wait for data to move.
+    pub fn space(&self) -> Space {
+        Space { total: self.stats.capacity, free: self.stats.available }
     }
 
     /// Returns true if a peer of this size leaves so much space that none will have to leave again.
@@ -85,6 +106,6 @@ impl StoreCondition {
     }
 
     fn reserve(&self) -> u64 {
-        Space { total: self.stats.capacity, free: self.stats.available }.low_watermark()
+        self.space().low_watermark()
     }
 }

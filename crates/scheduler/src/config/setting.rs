@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{GcCollector, ScheduleConfig};
-use crate::limits::{ELECTION_TIMEOUT_MS_MAX, LABELS_MAX, REPLICAS_MAX, SNAPSHOT_RATE_MIN};
+use crate::limits::{
+    ELECTION_TIMEOUT_MS_MAX, LABELS_MAX, REPLICAS_MAX, SNAPSHOT_RATE_MIN, STORE_DOWN_MS_MAX,
+    STORE_DOWN_MS_MIN,
+};
 
 /// Setting that can be changed by name.
 pub struct Setting {
@@ -67,7 +70,11 @@ impl Setting {
             name: "store-down-ms",
             about: "time without heartbeats after which the peers of a store are replaced",
             get: |config| config.store_down.as_millis().to_string(),
-            set: |config, value| set_ms(&mut config.store_down, value, 1),
+            set: |config, value| {
+                let ms = number(value, STORE_DOWN_MS_MIN..=STORE_DOWN_MS_MAX)?;
+                config.store_down = Duration::from_millis(ms.into());
+                Ok(())
+            },
         },
         Self {
             name: "location-labels",
@@ -273,8 +280,8 @@ mod tests {
         let no = |config: &mut ScheduleConfig, name, value| {
             config.set(name, value).unwrap_err().to_string()
         };
-        let error = no(&mut config, "store-down-ms", "0");
-        assert!(error.contains("a number from 1 to"), "{error}");
+        let error = no(&mut config, "store-down-ms", "1800");
+        assert!(error.contains("a number from 15000 to"), "{error}");
         assert!(no(&mut config, "location-labels", "zone,,host").contains("commas"));
         assert!(no(&mut config, "gc-collector", "me").contains("`scheduler` or `client`"));
         assert!(no(&mut config, "replicas", "two").contains("a number"));

@@ -1,6 +1,6 @@
 //! Explains the placement of a region in plain sentences.
 
-use kiva_base::{DiskHealth, RegionId, StoreId};
+use kiva_base::{DiskHealth, Peer, RegionId, StoreId};
 
 use super::{Coordinator, SchedulingContext, WaitReason};
 use crate::check;
@@ -18,6 +18,7 @@ impl Coordinator {
             return vec!["unknown region: no leader has sent a heartbeat for it".to_owned()];
         };
         let mut lines = vec![self.describe(report, context)];
+        lines.extend(report.followers().filter_map(|peer| follower_fault(report, &peer)));
         if !self.has_started {
             let percent = super::REPORTED_PERCENT;
             lines.push(format!(
@@ -68,7 +69,15 @@ impl Coordinator {
         {
             return format!("{} waits for a better store: {reason}", repair.description());
         }
+        if check::replicas(report, &context.cluster).is_none()
+            && let Some(need) = context.cluster.unmet_need(report)
+        {
+            return need;
+        }
         match self.find_plan(report, false, context) {
+            None if check::replicas(report, &context.cluster).is_some() => {
+                "its repair is paused".to_owned()
+            }
             None => "its peers are placed as desired".to_owned(),
             Some((task, plan)) => {
                 let waits = match self.wait_reason(&plan, context) {
@@ -87,6 +96,16 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Returns the reason why a follower can neither lead nor stand in for another.
+fn follower_fault(report: &RegionHeartbeat, peer: &Peer) -> Option<String> {
+    let fault = match report.down_seconds(peer.id) {
+        Some(_) => "does not answer the leader",
+        None if report.is_pending(peer.id) => "is catching up",
+        None => return None,
+    };
+    Some(format!("its peer on store {} {fault}", peer.store))
 }
 
 /// Returns the reason why a store has no peer of a region.

@@ -303,3 +303,33 @@ fn regions_that_have_been_small_for_an_hour_are_merged_one_pair_at_a_time() {
     }
     assert!(merged.len() >= 20, "{}", merged.len());
 }
+
+#[test]
+fn a_full_store_loses_all_leaders_while_copies_run_and_wait() {
+    fn remove_third(store: u64, it: &mut StoreCondition) {
+        it.state = if store == 3 { StoreState::Offline } else { StoreState::Up };
+    }
+    let mut world = World { stores: 4, change_store: remove_third, ..World::with_peers(28, 3) };
+    assert_eq!(world.patrol().len(), ARRIVING_MAX);
+    world.change_store = |store, it| {
+        remove_third(store, it);
+        it.stats.capacity = 100 << 30;
+        it.stats.available = if store == 1 { 0 } else { 50 << 30 };
+    };
+    let is_eviction =
+        |it: &Instruction| matches!(it.action, Action::TransferLeader(to) if to.store.get() == 2);
+    assert_eq!(world.patrol().into_iter().filter(is_eviction).count(), 28);
+    assert_eq!(world.coordinator.running_operators(Task::Replicas), ARRIVING_MAX);
+}
+
+#[test]
+fn a_store_that_keeps_failing_gets_only_leaders_that_have_to_move() {
+    let mut world = World { counts_leaders: true, ..World::with_peers(30, 3) };
+    world.change_store = |store, it| it.is_unsteady = store > 1;
+    assert_eq!(world.patrol(), []);
+    world.change_store = |store, it| {
+        it.is_unsteady = store > 1;
+        it.stats.is_busy = store == 1;
+    };
+    assert_eq!(world.patrol().len(), 30);
+}

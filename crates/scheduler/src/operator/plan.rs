@@ -490,8 +490,8 @@ fn evict_leader(
     let successor = voters(report)
         .filter(|peer| peer.id != old.id && cluster.is_reliable(report, peer))
         .max_by_key(|peer| {
-            let is_allowed = cluster.rules_allow_leader(&report.region, peer.store);
-            (is_allowed, leads(peer), std::cmp::Reverse(cluster.zone_rank(peer.store)))
+            let candidate = cluster.candidate(report, peer.store);
+            candidate.map(|it| (it.can_lead(), leads(peer), std::cmp::Reverse(it.rank())))
         })?;
     Some(Some(OperatorStep::EvictLeader { from: old, to: *successor }))
 }

@@ -82,10 +82,8 @@ impl ScatterPlanner {
         let candidates = voters.filter(|peer| cluster.is_reliable(report, peer)).map(|it| it.store);
         let leads = |store: &StoreId| report.leader.is_some_and(|leader| leader.store == *store);
         let leader = candidates.min_by_key(|store| {
-            let is_allowed = cluster.rules_allow_leader(&region, *store);
-            let is_unwanted = cluster.stores.get(store).is_some_and(|it| it.sheds_leaders());
-            let rank = cluster.zone_rank(*store);
-            (!is_allowed, is_unwanted, rank, count(&self.leaders, *store), !leads(store), *store)
+            let rank = cluster.candidate(report, *store).map(|it| it.rank());
+            (rank, count(&self.leaders, *store), !leads(store), *store)
         })?;
         *self.leaders.entry(leader).or_default() += 1;
         for peer in &region.peers {

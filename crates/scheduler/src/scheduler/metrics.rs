@@ -38,7 +38,7 @@ pub struct RegionCensus {
     /// Regions with a peer that has been silent towards its leader, or whose store has been silent
     /// towards the scheduler, for [`STORE_DISCONNECTED`].
     pub down_peers: usize,
-    /// Regions with a peer that needs a snapshot.
+    /// Regions with a peer that lags, or needs a snapshot or a repair.
     pub pending_peers: usize,
     /// Regions with a peer on a store that is being removed.
     pub offline_peers: usize,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{KeyRange, Moment, Region, RegionId, StoreId, Timestamp};
+use kiva_base::{KeyRange, Moment, PeerRole, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
 use super::{Scheduler, StateWriter};
@@ -134,6 +134,7 @@ impl Scheduler {
         if report.is_start {
             let wall_ms = self.time_ms();
             self.shared.state_mut().on_store_start(wall_ms);
+            self.shared.state_mut().nodes.on_start(store, self.shared.clock.now());
         }
         let mut writer = self.writer().await?;
         let known = self.shared.state().store_log(store);
@@ -393,6 +394,18 @@ impl Scheduler {
                     replicas,
                 }
                 .into());
+            }
+            for report in self.list_regions(RegionOrder::Key, Some(store.id), usize::MAX) {
+                let region = &report.region;
+                let peer = region.peer_on(store.id).filter(|it| it.role == PeerRole::Voter);
+                if let Some(obstacle) = peer.and_then(|it| cluster.lasting_obstacle(region, &it)) {
+                    return Err(RequestError::NoReplacement {
+                        store: store.id,
+                        region: region.id,
+                        obstacle,
+                    }
+                    .into());
+                }
             }
         }
         self.save(&mut writer, StateCommand::PutStore(Store { state, ..store })).await

@@ -81,6 +81,7 @@ impl Scheduler {
         // First, because a round takes the hints of all reports for known.
         self.on_gc_hints(&report);
         let now = self.shared.clock.now();
+        self.shared.state_mut().nodes.on_report(node, &report, now);
         let time_ms = self.is_time_settled().then(|| self.time_ms());
         // A report that has waited for the end of a partition looks like a clock that is behind.
         let is_behind = |reading_ms: &u64| {

@@ -1,34 +1,13 @@
-//! Settings that name zones: their validation, and the member that should lead.
+//! Validation of the settings that name zones.
 
 use std::collections::BTreeSet;
 
-use kiva_base::{StoreId, ZONE_LABEL};
+use kiva_base::ZONE_LABEL;
 
 use super::Scheduler;
 use crate::config::{InvalidSetting, ScheduleConfig};
-use crate::limits::PREFERRED_LEADER_DELAY;
-use crate::members::MemberProgress;
-use crate::upgrade::ClusterNode;
 
 impl Scheduler {
-    /// Returns a member that can take over, and whose zone is preferred to that of this leader.
-    pub fn preferred_leader(&self, progress: &MemberProgress) -> Option<StoreId> {
-        let config = self.config();
-        let age = self.shared.clock.now().since(self.shared.started);
-        if config.leader_zones.is_empty() || age < PREFERRED_LEADER_DELAY {
-            return None;
-        }
-        let nodes = self.node_conditions();
-        let rank = |member: StoreId| {
-            let report = &nodes.get(&ClusterNode::Member(member))?.report;
-            let is_fit = report.hung_disk.is_none() && self.member(member.get()).is_ok();
-            is_fit.then(|| config.zone_rank(report.zone.as_deref()))
-        };
-        let ready = progress.voters.intersection(&progress.caught_up);
-        let (best, member) = ready.filter_map(|member| Some((rank(*member)?, *member))).min()?;
-        (best < rank(progress.leader)?).then_some(member)
-    }
-
     /// Refuses a change after which a setting would have no effect, as after a typing error.
     pub(super) fn check_zones(
         &self,

@@ -170,9 +170,13 @@ fn rarely_woken(future: impl Future<Output = ()>) -> impl Future<Output = ()> + 
 }
 
 impl OpenConnection {
-    async fn serve_http2(&self, stream: SecuredSocket, mut shutdown: Shutdown) -> io::Result<()> {
+    async fn serve_http2(
+        &self,
+        mut stream: SecuredSocket,
+        mut shutdown: Shutdown,
+    ) -> io::Result<()> {
         let handler = |request| self.serve(request).boxed();
-        let mut connection = ServerConnection::new(stream, self.http2_settings(), handler);
+        let mut connection = ServerConnection::new(&mut stream, self.http2_settings(), handler);
         let served = poll_fn(|context| {
             if let checks @ 1.. = self.stream_check.load(Ordering::Relaxed) {
                 self.stream_check.store(0, Ordering::Relaxed);
@@ -186,7 +190,10 @@ impl OpenConnection {
             return ended;
         }
         connection.graceful_shutdown();
-        connection.await
+        connection.await?;
+        // The kernel may still have the end of a response. Input to a closed socket, such as a
+        // window update, would make it drop that.
+        Box::pin(tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.map(drop)
     }
 
     fn http2_settings(&self) -> Http2Settings {

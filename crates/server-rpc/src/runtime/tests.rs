@@ -27,6 +27,7 @@ use crate::memory::connection::{ConnectionMemory, RequestPart};
 use crate::memory::port::ConnectionKind;
 
 mod progress;
+mod stop;
 mod waits;
 
 /// Memory of the port for requests, and for single responses.

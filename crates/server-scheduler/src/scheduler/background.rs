@@ -18,7 +18,7 @@ pub(super) type MemberEnd = Arc<OnceLock<Result<(), MemberError>>>;
 
 /// Background work of a member.
 pub(super) struct MemberTask {
-    pub(super) agent: MemberAgent,
+    pub(super) agent: Arc<MemberAgent>,
     pub(super) port: MemberPort,
     pub(super) etcd: EtcdHandle,
     pub(super) outcome: MemberEnd,
@@ -40,7 +40,7 @@ impl MemberTask {
         };
         let stopping = async {
             stop.requested().await;
-            self.agent.transfer_leadership().await;
+            self.agent.resign().await;
             self.port.end_streams();
             end.requested().await;
         };

@@ -7,6 +7,7 @@ use kiva_base::{ClusterId, ClusterVersion, Moment, StoreId};
 use kiva_control::member::{
     ClaimAnswer, EnrolError, Enrolled, Introduction, MemberCalls, MemberClaim,
 };
+use kiva_control::port::NodeVerdict;
 use kiva_etcd::backup::directory::DataOrigin;
 use kiva_net::Dialer;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
@@ -140,7 +141,7 @@ impl MemberCalls for GrpcMemberCalls {
         sender: StoreIdent,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> Option<u64> {
+    ) -> Option<NodeVerdict> {
         let log = |status: Status| tracing::debug!(%status, "versions not reported");
         let mut leader = self.leader.lock().await;
         let channel = match leader.take() {
@@ -154,15 +155,8 @@ impl MemberCalls for GrpcMemberCalls {
             versions: Some(versions.encode()),
             ..wire::node_report_to_wire(machine)
         };
-        Some(
-            ClusterClient::new(channel)
-                .report_version(request)
-                .await
-                .map_err(log)
-                .ok()?
-                .get_ref()
-                .time_ms,
-        )
+        let answer = ClusterClient::new(channel).report_version(request).await.map_err(log).ok()?;
+        Some(kiva_control::wire::verdict_from_wire(answer.into_inner()))
     }
 
     async fn describe(&self, address: &str) -> String {

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kiva_control::status::LeaderView;
 use kiva_metrics::MetricsText;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::cluster::StoreHealth;
 use kiva_scheduler::{RegionCensus, Scheduler, StoreDescription, StoreState};
 use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::cores;
+use kiva_status::StatusDocument;
 use tokio::sync::watch;
 
 use crate::limits::LOW_SPACE_PERCENT;
@@ -25,6 +27,7 @@ pub(super) fn register(
     router: Router,
     scheduler: watch::Receiver<Option<Scheduler>>,
 ) {
+    etcd.monitor.watch_catch_up();
     let replica = router.clone();
     etcd.monitor.add_readiness("leader", move || {
         if has_leader(&replica) {
@@ -43,6 +46,10 @@ pub(super) fn register(
         }
         out.histogram("etcd_disk_wal_fsync_duration_seconds", "Syncs of the member's Raft logs.")
             .seconds(&[], &syncs);
+        let scheduler = scheduler.borrow().clone();
+        if let Some(scheduler) = scheduler.clone() {
+            write_nodes(&LeaderView { scheduler, leader: router.store() }.status(), out);
+        }
         if host.config.is_standalone() {
             return write_leadership(etcd, out);
         }
@@ -54,7 +61,6 @@ pub(super) fn register(
         out.gauge("kiva_etcd_is_leader", "1 if this member leads etcd's group.")
             .sample(&[], u8::from(etcd.is_some_and(is_leader)));
         out.gauge("pd_service_maxprocs", "Available cores.").sample(&[], cores());
-        let scheduler = scheduler.borrow().clone();
         out.gauge("service_member_role", "1 if this member serves as the scheduler.")
             .sample(&[("service", "PD")], u8::from(scheduler.is_some()));
         if let Some(scheduler) = scheduler {
@@ -100,6 +106,17 @@ fn write_cluster(scheduler: &Scheduler, out: &mut MetricsText) {
     write_regions(&census, out);
     write_stores(&stores, &census, out);
     write_events(scheduler, &stores, out);
+}
+
+fn write_nodes(status: &StatusDocument, out: &mut MetricsText) {
+    let mut behind = out.gauge("kiva_node_behind", "1 if a group cannot rely on the node's vote.");
+    for (name, standing) in status.nodes() {
+        behind.sample(&[("node", &name)], u8::from(standing.is_behind));
+    }
+    let mut can_stop = out.gauge("kiva_node_can_stop", "1 if writes go on without the node.");
+    for (name, standing) in status.nodes() {
+        can_stop.sample(&[("node", &name)], u8::from(standing.can_stop == Some(true)));
+    }
 }
 
 fn write_gc(scheduler: &Scheduler, out: &mut MetricsText) {

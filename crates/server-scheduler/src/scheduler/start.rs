@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router as HttpRouter;
+use axum::routing::get_service;
 use futures_util::future::{Either, select};
 use kiva_base::{Clock, ClusterId};
 use kiva_control::gc::GcPort;
@@ -45,6 +46,7 @@ use kiva_server_transport::network::{LocalStore, RemoteRole, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, ReplicaPorts, RunningReplicas};
 use kiva_server_txn::{ClusterAccess, TxnHost};
+use kiva_status::page::JSON_PATH;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -75,6 +77,8 @@ pub(super) struct MemberStart<'a> {
     /// `None` without TLS, and in a standalone etcd, which has only its own users.
     users: Option<MemberUsers>,
     stop: Shutdown,
+    /// Signal for the port of the other members, which the last requests of clients need.
+    peers_end: Shutdown,
     pub(super) monitor: Monitor,
 }
 
@@ -99,7 +103,7 @@ impl<'a> MemberStart<'a> {
         dialer: Dialer,
         address: SocketAddr,
         peer_address: SocketAddr,
-        stop: Shutdown,
+        [stop, peers_end]: [Shutdown; 2],
     ) -> Result<(Self, MemberLogs), SchedulerStartError> {
         config.validate()?;
         let peer_address = advertised_address(
@@ -149,7 +153,10 @@ impl<'a> MemberStart<'a> {
         let calls = Arc::new(calls);
         let member =
             MemberBootstrap::new(member_config, engine.clone(), facts, clock.clone(), calls)?;
-        Ok((Self { config, etcd, member, dialer, clock, engine, users, stop, monitor }, logs))
+        Ok((
+            Self { config, etcd, member, dialer, clock, engine, users, stop, peers_end, monitor },
+            logs,
+        ))
     }
 
     /// Answers other members that discover this one.
@@ -171,7 +178,7 @@ impl<'a> MemberStart<'a> {
             make()
         };
         let serving = FrontRuntimes::start("etcd-members", 1, make_front)
-            .and_then(|front| front.serve("members", listener, 1, make, self.stop.clone()))
+            .and_then(|front| front.serve("members", listener, 1, make, self.peers_end.clone()))
             .map_err(io_error("serve", address))?;
         self.monitor.add_port("peer", &serving);
         Ok(MemberMeeting { serving, route, discovery })
@@ -303,11 +310,14 @@ impl<'a> MemberStart<'a> {
         scheduler: LeaderProxy,
     ) -> (RunningServer, watch::Sender<LeaderRoute>) {
         let MemberMeeting { serving, route, discovery } = meeting;
-        let members = replica.network.service(self.stop.clone());
+        let members = replica.network.service(self.peers_end.clone());
         let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
         let mut port_service = PortService::new(routes, HttpRouter::new());
         if self.config.etcd.is_standalone() {
             port_service = port_service
+                .with_http_routes(
+                    HttpRouter::new().route(JSON_PATH, get_service(scheduler.clone())),
+                )
                 .with_grpc_fallback(scheduler)
                 .with_http_routes(super::pd_probes::version(&self.config.reported_version));
         }
@@ -394,7 +404,7 @@ impl<'a> MemberStart<'a> {
     pub(super) fn start_background(
         self,
         background: &mut BackgroundRuntime,
-        agent: MemberAgent,
+        agent: Arc<MemberAgent>,
         port: MemberPort,
         peer_route: watch::Sender<LeaderRoute>,
         outcome: MemberEnd,

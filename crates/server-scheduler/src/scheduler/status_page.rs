@@ -79,6 +79,7 @@ impl StatusPage {
             name: member.name.clone(),
             address: member.client_address.clone(),
             state: MemberState::Unknown,
+            ..MemberSummary::default()
         };
         let snapshot = self.engine.snapshot();
         let cluster = load_ident(&*snapshot).ok().flatten().map(|ident| ident.cluster.get());

@@ -1,6 +1,5 @@
 //! Calls of `kivapb.Cluster` for rolling upgrades.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
@@ -34,12 +33,9 @@ impl SchedulerService {
         let verdict = verdict.unwrap_or_default();
         Ok(ReportVersionResponse {
             header,
-            time_ms: verdict.time_ms,
             // A refusal has the version too.
             cluster_version: self.scheduler.cluster_version().0,
-            is_draining: verdict.is_draining,
-            election_timeout_ms: verdict.election_timeout.as_millis() as u64,
-            snapshot_bytes_per_second: verdict.snapshot_rate.map_or(0, NonZeroU64::get),
+            ..kiva_control::wire::verdict_to_wire(&verdict)
         })
     }
 

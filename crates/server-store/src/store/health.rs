@@ -1,7 +1,6 @@
 //! Checks behind the probes of a store.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use kiva_base::{Clock, ClusterVersion};
 use kiva_control::agent::StoreAgent;
@@ -47,11 +46,12 @@ pub(super) fn watch_log_replay(
     }
 }
 
-/// Makes the store unready during a drain, and publishes what it reports.
+/// Makes the store unready until it has caught up and during a drain, and publishes its reports.
 pub(super) fn watch_agent(monitor: &Monitor, agent: &StoreAgent) {
-    let is_draining = agent.is_draining.clone();
+    monitor.watch_catch_up();
+    let lifecycle = agent.lifecycle.clone();
     monitor.add_readiness("drain", move || {
-        if is_draining.load(Ordering::Relaxed) {
+        if lifecycle.is_draining() {
             Err("the store is drained for a restart".into())
         } else {
             Ok(())

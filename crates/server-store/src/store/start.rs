@@ -110,7 +110,7 @@ pub(super) struct StoreReplicas {
     pub(super) running: RunningReplicas,
     executor: Executor,
     importer: Importer,
-    agent: StoreAgent,
+    pub(super) agent: StoreAgent,
     /// Raft tick of the loops.
     tick: Duration,
 }

@@ -41,6 +41,7 @@ mod large_txn;
 mod link_faults;
 mod lone_member;
 mod machine;
+mod maintenance;
 mod members;
 mod message;
 mod official_ports;
@@ -120,6 +121,7 @@ pub struct SimCluster {
     /// Connections of members on these machines to the stores of their cluster.
     gc_port: Option<Arc<dyn GcPort>>,
     placement: RandomPlacement,
+    maintenance: maintenance::Maintenance,
     handle: ClusterHandle,
     /// Accurate clock of the clients.
     clock: LocalClock,
@@ -185,6 +187,7 @@ impl SimCluster {
             scheduler: SimScheduler::start(sim, &config, handle.clone()),
             members: None,
             gc_port: None,
+            maintenance: Default::default(),
             placement: RandomPlacement::new(
                 if keeps_voters { REPLICAS } else { 0 },
                 config.damages_files(),
@@ -565,6 +568,7 @@ impl SimCluster {
     }
 
     fn recover_all(&mut self, sim: &mut SimContext) {
+        self.maintenance = Default::default();
         let now = self.time.now();
         self.crash_injector.disable();
         self.have_faults_ended = true;
@@ -733,6 +737,18 @@ impl SystemUnderTest for SimCluster {
 
     fn draw_tolerable_fault(&mut self) -> Option<Fault> {
         self.tolerable_fault()
+    }
+
+    fn has_maintenance(&self) -> bool {
+        self.config.has_maintenance
+    }
+
+    fn stop_dispensable(&mut self, sim: &mut SimContext) -> Option<String> {
+        self.stop_by_status(sim)
+    }
+
+    fn restart_stopped(&mut self, sim: &mut SimContext) {
+        self.restart_behind_slow_links(sim);
     }
 
     fn check_invariants(&self) -> Result<(), String> {

@@ -48,6 +48,13 @@ const LIVENESS_ROUNDS: u32 = 3;
 /// abandoned locks, and the backoff of TiKV's clients.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(25);
 
+/// Restarts by the operator, and the time in which they begin. A small group allows none.
+const RESTARTS: u32 = 4;
+const MAINTENANCE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Interval at which the operator reads the status.
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Context that all parts of a simulation share.
 pub struct SimContext {
     /// Source of all random choices.
@@ -93,6 +100,19 @@ pub trait SystemUnderTest {
     fn draw_tolerable_fault(&mut self) -> Option<Fault> {
         None
     }
+
+    /// Returns true if an operator restarts nodes after the faults.
+    fn has_maintenance(&self) -> bool {
+        false
+    }
+
+    /// Stops a node or a zone that the status calls dispensable, and returns its name.
+    fn stop_dispensable(&mut self, _sim: &mut SimContext) -> Option<String> {
+        None
+    }
+
+    /// Starts those nodes again. They may take long to catch up.
+    fn restart_stopped(&mut self, _sim: &mut SimContext) {}
 
     /// Checks the invariants that hold at any time. Called after every step.
     fn check_invariants(&self) -> Result<(), String>;
@@ -200,6 +220,10 @@ pub fn run_workload(
     if workload.probes() > 0 {
         run.until(deadline, |run| run.cluster.is_settled(run.sim))?;
         run.probe()?;
+        if run.cluster.has_maintenance() {
+            run.until(run.sim.time.now() + recovery_time, |run| run.cluster.is_settled(run.sim))?;
+            run.restart_nodes()?;
+        }
         deadline = run.sim.time.now() + recovery_time;
     }
     run.verify();
@@ -288,14 +312,35 @@ impl RunState<'_> {
     fn probe(&mut self) -> Result<(), RunFailure> {
         let Some(fault) = self.cluster.draw_tolerable_fault() else { return Ok(()) };
         self.inject(&fault);
+        self.run_probes(&fault)?;
+        self.inject(&Fault::RecoverAll);
+        Ok(())
+    }
+
+    /// Stops nodes as soon as the status allows it, and checks that the probes end without them.
+    fn restart_nodes(&mut self) -> Result<(), RunFailure> {
+        let mut restarts = 0;
+        let give_up = self.sim.time.now() + MAINTENANCE_TIME_MAX;
+        while restarts < RESTARTS && self.sim.time.now() < give_up {
+            if let Some(name) = self.cluster.stop_dispensable(self.sim) {
+                self.run_probes(&format_args!("the status lets {name} stop"))?;
+                self.cluster.restart_stopped(self.sim);
+                restarts += 1;
+            }
+            let next = self.sim.time.now() + STATUS_INTERVAL;
+            self.until(next + PROBE_TIME_MAX, |run| run.sim.time.now() >= next)?;
+        }
+        self.inject(&Fault::RecoverAll);
+        Ok(())
+    }
+
+    fn run_probes(&mut self, fault: &dyn fmt::Display) -> Result<(), RunFailure> {
         for number in 0..self.workload.probes() {
             let client = self.new_client(number);
             self.sim.executor.start(Host::Client(number), "probe", self.workload.probe(client));
         }
         let ended = self.until(self.sim.time.now() + PROBE_TIME_MAX, is_idle);
-        ended.map_err(|failure| RunFailure(format!("after \"{fault}\": {failure}")))?;
-        self.inject(&Fault::RecoverAll);
-        Ok(())
+        ended.map_err(|failure| RunFailure(format!("after \"{fault}\": {failure}")))
     }
 
     fn inject(&mut self, fault: &Fault) {

@@ -24,7 +24,7 @@ const SEEDS_MAX: u64 = 3_000;
 /// enough.
 fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
     match flaw {
-        StoreFlaw::NoHandover => WorkloadKind::Swarm,
+        StoreFlaw::NoHandover | StoreFlaw::LagUnreported => WorkloadKind::Swarm,
         StoreFlaw::TermUnchecked => WorkloadKind::CompareAndSwaps,
         StoreFlaw::ReadBeforeTermStart => WorkloadKind::LeaderTransfers,
         StoreFlaw::RemovalSentBeforeCommitSaved | StoreFlaw::RemovedPeerLeavesSnapshot => {

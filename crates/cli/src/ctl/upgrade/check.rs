@@ -1,15 +1,18 @@
 //! `kiva ctl upgrade check`: whether the cluster can spare a node for a restart.
 //!
-//! Uses only calls that schedulers of every version answer.
+//! The status says whether each node can stop. The other checks ask that all nodes are there, with
+//! calls that schedulers of every version answer.
 
 use kiva_base::{KeyRange, PeerRole};
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::{MemberDetail, RegionInfo, StoreDetail, StoreHealth};
+use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table};
+use kiva_status::StatusDocument;
 use serde_json::json;
 
-use crate::ctl::store;
+use crate::ctl::{status, store};
 
 /// Fewest voters of a group that keeps its majority without one of them.
 const VOTERS_MIN: usize = 3;
@@ -27,11 +30,12 @@ struct CheckResult {
 
 /// Runs all checks and prints their results.
 pub(super) async fn run(
+    connection: &ConnectionArgs,
     scheduler: &SchedulerClient,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let members = scheduler.list_members().await?;
-    let results = check_cluster(scheduler, &members).await?;
+    let results = check_cluster(connection, scheduler, &members).await?;
     let mut table = Table::new(&["check", "result", ""]);
     for CheckResult { name, is_required, fault } in &results {
         let result = match fault {
@@ -55,32 +59,36 @@ pub(super) async fn run(
 
 /// Runs all checks, and fails with the first fault that forbids a restart.
 pub(super) async fn require(
+    connection: &ConnectionArgs,
     scheduler: &SchedulerClient,
     members: &[MemberDetail],
 ) -> Result<(), CliError> {
-    let results = check_cluster(scheduler, members).await?;
+    let results = check_cluster(connection, scheduler, members).await?;
     let fault = results.into_iter().filter(|it| it.is_required).find_map(|it| it.fault);
     fault.map_or(Ok(()), |fault| Err(CliError::refused(fault)))
 }
 
 async fn check_cluster(
+    connection: &ConnectionArgs,
     scheduler: &SchedulerClient,
     members: &[MemberDetail],
 ) -> Result<Vec<CheckResult>, CliError> {
     let stores = store::all(scheduler).await?;
+    let status = status::of_leader(connection, scheduler).await?;
     // `kiva etcd` has no stores, and so refuses to list regions.
     if stores.is_empty() {
-        return Ok(check_without_stores(members).into());
+        return Ok(check_without_stores(members, replicas(status.as_ref(), &[], &[])).into());
     }
     let regions = scheduler.regions(KeyRange::ALL, usize::MAX).await?;
-    Ok(check(members, &stores, &regions).into())
+    Ok(check(members, &stores, &regions, replicas(status.as_ref(), &stores, &regions)).into())
 }
 
-fn check_without_stores(members: &[MemberDetail]) -> [CheckResult; 3] {
+fn check_without_stores(members: &[MemberDetail], replicas: CheckResult) -> [CheckResult; 4] {
     [
         required("members", members_with(members, |it| !it.is_heard), "down"),
         // A learner of `kiva etcd` may stay one for good.
         warning("learners", members_with(members, |it| !it.is_voter), "no vote"),
+        replicas,
         member_majority(members),
     ]
 }
@@ -89,6 +97,7 @@ fn check(
     members: &[MemberDetail],
     stores: &[StoreDetail],
     regions: &[RegionInfo],
+    replicas: CheckResult,
 ) -> [CheckResult; 7] {
     let stores_with = |has: fn(&StoreDetail) -> bool| {
         listed("store", stores.iter().filter(|it| has(it)).map(|it| it.store.id.get()))
@@ -102,11 +111,35 @@ fn check(
         required("members", missing, "down or joining"),
         required("stores", stores_with(is_silent), "no heartbeat"),
         required("leaders", regions_with(|it| it.leader.is_none()), "no leader"),
-        required("replicas", stores_with(|it| it.pending > 0), "peers are catching up"),
+        replicas,
         member_majority(members),
         few_voters("region majority", regions_with(|it| voters(it) < VOTERS_MIN)),
         warning("disks", stores_with(is_nearly_full), &full),
     ]
+}
+
+/// Checks that any one node can stop.
+fn replicas(
+    status: Option<&StatusDocument>,
+    stores: &[StoreDetail],
+    regions: &[RegionInfo],
+) -> CheckResult {
+    let fault = match status {
+        Some(status) if status.nodes().all(|(_, node)| node.can_stop.is_some()) => {
+            status.nodes().find_map(|(name, node)| {
+                Some(format!("without {name}, {}", node.stop_obstacle.as_ref()?))
+            })
+        }
+        // A scheduler of an earlier release knows only of silence and of snapshots.
+        _ => {
+            let tolerance = status.and_then(|it| it.fault_tolerance.as_ref());
+            let has_down = tolerance.is_some_and(|it| it.stores == 0)
+                && regions.iter().map(voters).min() >= Some(VOTERS_MIN);
+            (has_down || stores.iter().any(|it| it.pending > 0))
+                .then(|| "peers are down or catching up".into())
+        }
+    };
+    CheckResult { name: "replicas", is_required: true, fault }
 }
 
 fn required(name: &'static str, found: Option<String>, fault: &str) -> CheckResult {

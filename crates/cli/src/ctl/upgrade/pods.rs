@@ -126,7 +126,7 @@ async fn step(
             "{address} is in the cluster, but has no pod: raise the replicas again, or remove it"
         )));
     }
-    check::require(&scheduler, &members).await?;
+    check::require(connection, &scheduler, &members).await?;
     if let Some(name) = order::learner(&sets, &members) {
         return Err(CliError::refused(format!("member {name} does not vote")));
     }

@@ -2,8 +2,11 @@
 
 use std::fs;
 
+use kiva_proto::etcdserverpb::MemberAddRequest;
+
 use super::client::{eventually, key};
 use super::members::Members;
+use crate::monitoring::get;
 use crate::process::kiva;
 
 async fn the_last_member_continues_alone(mut members: Members) {
@@ -89,4 +92,22 @@ async fn the_newest_data_of_any_member_starts_the_cluster_and_none_is_ignored() 
     for name in ["older", "newer", "newest"] {
         assert_eq!(members.client(2).await.range(key(name)).await.count, 1, "{name}");
     }
+}
+
+#[tokio::test]
+async fn a_recovered_learner_is_a_voter() {
+    let (mut members, etcd) = Members::one("").await;
+    let [first, second] = [1, 2].map(|at| MemberAddRequest {
+        peer_ur_ls: vec![format!("http://{}", members.peer_address(at))],
+        is_learner: true,
+    });
+    eventually(async || etcd.cluster().member_add(first.clone()).await.ok()).await;
+    members.join();
+    members.kill(1);
+    members.kill(0);
+    members.command(1).push_str(" --force-new-cluster");
+    members.start_one(1);
+    eventually(async || (get(&members.address(1), "/readyz").0 == 200).then_some(())).await;
+    let etcd = members.client(1).await;
+    eventually(async || etcd.cluster().member_add(second.clone()).await.ok()).await;
 }

@@ -20,6 +20,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         RequestError::InvalidFirstRegion(_)
         | RequestError::IdNotAllocated { .. }
         | RequestError::TooFewStores { .. }
+        | RequestError::NoReplacement { .. }
         | RequestError::StoreNeeded { .. }
         | RequestError::StoreReplaced(_)
         | RequestError::StoreNotSilent(_)

@@ -47,6 +47,8 @@ pub struct SimConfig {
     pub chunk_size: usize,
     /// Applies entries in a step separate from the store loop.
     pub applies_separately: bool,
+    /// True if an operator restarts nodes by the status, after the faults.
+    pub has_maintenance: bool,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
     /// Lowest limit of flow control in bytes per second: by default a few of the simulated writes.
@@ -159,6 +161,7 @@ impl SimConfig {
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
+            has_maintenance: false,
             tree: None,
             write_rate_min: 500,
             flips_bits: false,

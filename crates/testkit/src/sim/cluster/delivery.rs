@@ -31,7 +31,8 @@ impl SimCluster {
 
     pub(super) fn deliver_frame(&mut self, now: Moment, sim: &SimContext) {
         let Some(Delivery { from, to, message, .. }) = self.raft_net.deliver(now) else { return };
-        let envelopes = wire::decode_frame(message).expect("our own frame is valid");
+        let mut envelopes = wire::decode_frame(message).expect("our own frame is valid");
+        envelopes.retain_mut(|envelope| self.maintenance.pass(envelope, now));
         let names = || envelopes.iter().map(|envelope| envelope.content.name());
         let names = std::fmt::from_fn(|f| f.debug_list().entries(names()).finish());
         self.trace(sim, to, format_args!("receives from {from}: {names:?}"));

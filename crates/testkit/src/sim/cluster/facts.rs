@@ -5,7 +5,7 @@ use kiva_control::status::LeaderView;
 use kiva_raftstore::message::PeerStatus;
 use kiva_raftstore::meta::load_regions;
 use kiva_raftstore::read_delegate::PeerInfo;
-use kiva_status::{ClusterHealth, StatusDocument, diagnose};
+use kiva_status::ClusterHealth;
 
 use super::SimCluster;
 use super::machine::Machine;
@@ -35,7 +35,7 @@ impl SimCluster {
     /// Checks that the status shows which stores run, which disks hang, and how many regions lack a
     /// majority, and that the scheduler names the leaders of the others.
     pub(super) fn check_status(&self) -> Result<(), String> {
-        let status = self.status();
+        let status = self.leader_view().status();
         for store in &status.stores {
             let machine = StoreId::new(store.id).and_then(|id| self.store(id));
             if store.is_live() != machine.and_then(Machine::running).is_some() {
@@ -75,7 +75,7 @@ impl SimCluster {
         if let Some(machine) = self.machines.iter().find(|machine| machine.running().is_none()) {
             return Err(format!("{} does not run: {:?}", machine.host, machine.failure));
         }
-        let status = self.status();
+        let status = self.leader_view().status();
         if status.health != ClusterHealth::Healthy
             || status.operator_count > 0
             || !self.covers_all()
@@ -112,10 +112,10 @@ impl SimCluster {
         ahead.map_or(Ok(()), |it| Err(format!("no other replica catches up with {it:?}")))
     }
 
-    fn status(&self) -> StatusDocument {
-        let leader = self.scheduler.leader.members()[0].id;
-        let view = LeaderView { scheduler: self.scheduler.leader.clone(), leader };
-        diagnose(view.facts(), &Default::default(), &Default::default())
+    pub(super) fn leader_view(&self) -> LeaderView {
+        let of_group = StoreId::new(self.scheduler.leader_id).filter(|_| self.members.is_some());
+        let leader = of_group.unwrap_or_else(|| self.scheduler.leader.members()[0].id);
+        LeaderView { scheduler: self.scheduler.leader.clone(), leader }
     }
 
     fn has_majority(&self, region: &Region) -> bool {

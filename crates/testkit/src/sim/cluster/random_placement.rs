@@ -384,7 +384,11 @@ impl RandomPlacement {
                         && known.pending.iter().all(|it| it.id != peer.id)
                         && !changes.iter().any(changes_it)
                 };
-                let is_demotion = |change: &PeerChange| matches!(change, PeerChange::Add(it) if it.role == PeerRole::Learner && record.region.peers.iter().any(|peer| peer.id == it.id));
+                let is_demotion = |change: &PeerChange| {
+                    let PeerChange::Add(added) = change else { return false };
+                    added.role == PeerRole::Learner
+                        && record.region.peers.iter().any(|peer| peer.id == added.id)
+                };
                 let is_risky = self.keeps_two_voters
                     && changes.iter().any(is_demotion)
                     && record.region.peers.iter().filter(is_copy).count() < 2;

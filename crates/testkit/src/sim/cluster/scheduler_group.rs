@@ -69,7 +69,7 @@ impl SimCluster {
         self.follow_leader();
     }
 
-    fn follow_leader(&mut self) {
+    pub(super) fn follow_leader(&mut self) {
         let mut leaders = self.leading_members();
         if !self.scheduler.is_down && leaders.iter().all(|(id, _)| *id != self.scheduler.leader_id)
         {

@@ -17,6 +17,7 @@ use kiva_control::member::{
     MemberBootstrap, MemberCalls, MemberClaim, MemberConfig, MemberError, MemberLogFacts,
     MemberOptions, MemberPorts,
 };
+use kiva_control::port::NodeVerdict;
 use kiva_engine::WriteBatch;
 use kiva_kv::BlockingPool;
 use kiva_raftstore::command::PeerChange;
@@ -85,7 +86,13 @@ impl MemberCalls for UnreachableMembers {
         Err(EnrolError::Failed("no answer".into()))
     }
 
-    async fn report(&self, _: &str, _: StoreIdent, _: VersionReport, _: NodeReport) -> Option<u64> {
+    async fn report(
+        &self,
+        _: &str,
+        _: StoreIdent,
+        _: VersionReport,
+        _: NodeReport,
+    ) -> Option<NodeVerdict> {
         None
     }
 }

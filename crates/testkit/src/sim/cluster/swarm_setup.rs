@@ -54,6 +54,7 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         Merges => &["merges"],
         Moves => &["changed groups"],
         Members => &["scheduler elections"],
+        Maintenance => &["stopped nodes", "stopped zones"],
         Upgrade => &["upgrades"],
         Crashes => &["shutdowns", "kills", "power losses", "injected crashes"],
         Pauses => &["pauses"],
@@ -126,6 +127,7 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.disconnects = with(Disconnects, [1, 10, 30][rng.index(3)]);
     config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
     config.task_stalls = with(SlowThreads, 2);
+    config.has_maintenance = features.has(Maintenance);
     config.flips_bits = features.has(DamagedFiles);
     config.fails_reads = features.has(ReadErrors);
     config.has_slow_tasks = features.has(SlowThreads);

@@ -92,6 +92,8 @@ pub enum SwarmFeature {
     Members,
     /// A cluster version that rises during the run.
     Upgrade,
+    /// Restarts of nodes and zones as soon as the status allows them, behind slow links.
+    Maintenance,
     /// Stops and restarts of stores.
     Crashes,
     /// Suspended stores.
@@ -152,7 +154,7 @@ impl SwarmFeatures {
                 // A full counter refuses half of all additions.
                 Overflows => 30,
                 // They are slow, or keep garbage collection away.
-                Members | Upgrade | Backups | JournalLosses => 20,
+                Members | Upgrade | Maintenance | Backups | JournalLosses => 20,
                 // Under most faults at once, few transactions would commit.
                 _ if *feature >= Crashes => fault_percent,
                 _ => usual_percent,

@@ -16,6 +16,7 @@ use kiva_control::member::{
     MemberCalls, MemberClaim, MemberConfig, MemberError, MemberGroups, MemberLogFacts,
     MemberOptions, MemberPorts,
 };
+use kiva_control::port::NodeVerdict;
 use kiva_engine::WriteBatch;
 use kiva_etcd::EtcdMember;
 use kiva_kv::InlinePool;
@@ -272,10 +273,10 @@ impl MemberCalls for MemberNetwork {
         sender: StoreIdent,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> Option<u64> {
+    ) -> Option<NodeVerdict> {
         let node = ClusterNode::Member(sender.store);
         let answer = self.call_leader(address, move |leader, _| async move {
-            Ok(leader.report_node(node, versions, machine)?.time_ms)
+            Ok(leader.report_node(node, versions, machine)?)
         });
         answer.await.ok()
     }

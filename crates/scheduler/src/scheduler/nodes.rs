@@ -1,0 +1,112 @@
+//! Judgement of nodes by their own reports, and by those of the leaders that they follow.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kiva_base::{Moment, PeerRole, RegionId, StoreId};
+use kiva_raftstore::options::Options;
+
+use super::Scheduler;
+use crate::candidate::{Candidate, LeaderMove};
+use crate::cluster::FreeSpace;
+use crate::limits::{PREFERRED_LEADER_DELAY, START_DOUBT_TIMEOUTS, STORE_SILENT};
+use crate::node_history::NodeFailures;
+use crate::node_report::NodeCondition;
+use crate::regions::PeerKind;
+use crate::upgrade::ClusterNode;
+
+impl Scheduler {
+    /// Returns the nodes with replicas that are down or pending, and the entries that they lack.
+    pub fn lags(&self) -> BTreeMap<ClusterNode, u64> {
+        let mut sums = BTreeMap::<_, u64>::new();
+        for (sender, condition) in self.node_conditions() {
+            for (node, lag) in condition.report.lagging_nodes(sender) {
+                let sum = sums.entry(node).or_default();
+                *sum = sum.saturating_add(lag.entries);
+            }
+        }
+        sums
+    }
+
+    /// Returns true if the reports about a node say nothing about its next seconds: it stops, or
+    /// has only just disconnected or started.
+    pub fn is_restarting(&self, node: ClusterNode) -> bool {
+        let tick = Duration::from_millis(self.settings().tick_ms.into());
+        let timeout = self.config().election_timeout.max(tick * Options::new(0).election_ticks);
+        let state = self.shared.state();
+        let now = self.shared.clock.now();
+        let is_changing = |store| {
+            state.nodes.uptime(store, now).is_some_and(|it| it < START_DOUBT_TIMEOUTS * timeout)
+                || state.stores().get(&store).is_some_and(|it| it.has_just_disconnected(now))
+        };
+        state.nodes.is_stopping(node) || matches!(node, ClusterNode::Store(id) if is_changing(id))
+    }
+
+    /// Returns true if a group cannot rely on the vote of this node.
+    pub fn is_behind(&self, node: ClusterNode) -> bool {
+        let ClusterNode::Store(store) = node else {
+            return self.is_restarting(node) || self.lags().contains_key(&node);
+        };
+        if self.shared.unloaded().is_some() {
+            return true;
+        }
+        let is_restarting = self.is_restarting(node);
+        let cluster = self.cluster_view();
+        let state = self.shared.state();
+        let first = RegionId::new(1).expect("not zero");
+        let kinds = [PeerKind::Pending, PeerKind::Follower, PeerKind::Leader].into_iter();
+        let regions = kinds.flat_map(|kind| state.regions().on_store(store, kind, first));
+        regions.filter(|report| report.region.peers.len() > 1).any(|report| {
+            let voter = report.region.peer_on(store).filter(|it| it.role == PeerRole::Voter);
+            voter.is_some_and(|it| is_restarting || !cluster.is_reliable(report, &it))
+        })
+    }
+
+    /// Returns the members to which this one should hand the groups that it leads, the best first.
+    pub fn better_leaders(&self, member: StoreId) -> Vec<StoreId> {
+        let nodes = self.node_conditions();
+        let lags = self.lags();
+        let config = self.config();
+        let candidate = |id| {
+            let node = ClusterNode::Member(id);
+            let NodeCondition { report, age, .. } = nodes.get(&node)?;
+            Some(Candidate {
+                is_in_sync: *age < STORE_SILENT
+                    && self.is_active_member(id)
+                    && self.is_voting_member(id)
+                    && !lags.contains_key(&node),
+                is_excluded: report.hung_disk.is_some() || report.is_stopping,
+                is_last_resort: self.leader_backoff(node).is_some()
+                    || report.space.is_some_and(FreeSpace::is_borderline),
+                space: report.space.map_or(FreeSpace::Ample, FreeSpace::of),
+                preference: config.zone_rank(report.zone.as_deref()),
+            })
+        };
+        let Some(leader) = candidate(member) else { return Vec::new() };
+        let term = self.shared.clock.now().since(self.shared.started);
+        let is_better = |other: &Candidate| match other.may_replace(&leader) {
+            Some(LeaderMove::Eviction) => true,
+            Some(LeaderMove::Preference) => term >= PREFERRED_LEADER_DELAY,
+            Some(LeaderMove::Balance) | None => false,
+        };
+        let ranked = |id| Some((candidate(id).filter(is_better)?.rank(), id));
+        let mut better = Vec::from_iter(self.members().iter().filter_map(|it| ranked(it.id)));
+        better.sort();
+        better.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Returns how much longer a node gets no leaders back, because it has failed repeatedly.
+    pub fn leader_backoff(&self, node: ClusterNode) -> Option<Duration> {
+        self.shared.state().nodes.backoff(node, self.shared.clock.now())
+    }
+
+    /// Returns the recent failures of all nodes.
+    pub fn failures(&self) -> Vec<NodeFailures> {
+        self.shared.state().nodes.failures(self.shared.clock.now())
+    }
+
+    /// Takes over the failures that the last leader has told of at this moment.
+    pub fn inherit_failures(&self, failures: &[NodeFailures], told: Moment) {
+        self.shared.state_mut().nodes.inherit(failures, told);
+    }
+}
