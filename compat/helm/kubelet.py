@@ -86,6 +86,7 @@ class Container:
             secret = read_secret(source["secretRef"]["name"])
             self.env |= {name: data.decode() for name, data in secret.items()}
         known = {"metadata.name": pod.name, "spec.nodeName": pod.spec["nodeName"]}
+        known |= {f"metadata.labels['{name}']": value for name, value in pod.labels.items()}
         for variable in fields["env"]:
             source = variable.get("valueFrom")
             value = known[source["fieldRef"]["fieldPath"]] if source else variable["value"]

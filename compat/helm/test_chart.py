@@ -7,6 +7,7 @@ the programs of Kubernetes on the PATH. Arguments select scenarios by name.
 import contextlib
 import json
 import os
+import re
 import shutil
 import socket
 import sys
@@ -84,6 +85,9 @@ def check_zones(release):
     assert stores == {pod: {"zone": node[0], "host": node} for pod, node in nodes.items()}, stores
     assert sorted(labels["zone"] for labels in stores.values()) == ZONES
     eventually(lambda: "zone,host" in release.try_ctl("config show").stdout)
+    for pod in release.pods("member"):
+        row = rf"(?m)^{pod.name} .* {pod.spec['nodeName'][0]}$"
+        eventually(lambda row=row: re.search(row, release.try_ctl("status").stdout))
 
 
 def upgrade_earlier_chart(release):

@@ -11,6 +11,7 @@
 {{- end }}
 {{- $scheme := eq $server "etcd" | ternary "http" (include "kiva.scheme" $) | upper }}
 {{- $restores := and (eq $server "etcd") ($.Values.restore).from }}
+{{- $learnsZone := and (eq $server "scheduler") $.Values.stores.zones }}
 {{- if gt (len $set.name) 52 }}
 {{- fail (print $set.name " is too long for a StatefulSet: shorten the name of the release") }}
 {{- end }}
@@ -89,6 +90,11 @@ spec:
           {{- if $set.zone }}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           {{- end }}
+          {{- if $learnsZone }}
+            # Kubernetes copies this label from the node. Before its version 1.35 it is empty.
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ include "kiva.zoneKey" $ }}']"}}
+          {{- end }}
           {{- if eq $server "store" }}
             - {name: KIVA_STORE, value: "$(POD).{{ include "kiva.domain" $ }}:20160"}
           # Members hand their leadership over by themselves.
@@ -100,6 +106,9 @@ spec:
           args:
             {{- include (print "kiva.args." $server) $ | nindent 12 }}
             - --data-dir=/var/lib/kiva/{{ $server }}
+            {{- if $learnsZone }}
+            - --zone=$(ZONE)
+            {{- end }}
             {{- with $set.zone }}
             - --labels=zone={{ . }},host=$(NODE)
             {{- end }}
