@@ -64,7 +64,8 @@ async function inspect(browser, url, state) {
 }
 
 async function test(browser) {
-  const scheduler = await serve("scheduler", "scheduler", "--name", "one", "--peer-addr", FREE);
+  const member = ["--name", "one", "--peer-addr", FREE, "--location-labels", "zone"];
+  const scheduler = await serve("scheduler", "scheduler", ...member);
   const cluster = ["--schedulers", scheduler.address];
   const url = `http://${scheduler.address}/`;
   const { page } = await open(browser, url, { viewport: { width: 360, height: 700 } });
@@ -72,7 +73,7 @@ async function test(browser) {
 
   const stores = [];
   for (const name of ["a", "b", "c"]) {
-    stores.push(await serve(name, "store", ...cluster, "--status-addr", FREE));
+    stores.push(await serve(name, "store", ...cluster, "--status-addr", FREE, "--labels", `zone=${name}`));
   }
   await page.getByRole("heading", { name: "Healthy. It can lose 1 store" }).waitFor();
   execFileSync(kiva, ["ctl", ...cluster, "region", "split", MARKUP]);
@@ -81,6 +82,7 @@ async function test(browser) {
   await page.locator(".heat code", { hasText: MARKUP }).waitFor();
   await page.locator(".curve").first().waitFor();
   await page.locator("#hot-regions").waitFor();
+  await page.locator("#scheduler td", { hasText: /iB$/ }).waitFor();
   await inspect(browser, url, "healthy");
 
   const plain = await open(browser, url, { javaScriptEnabled: false });
@@ -95,6 +97,11 @@ async function test(browser) {
   await page.getByRole("heading", { name: "Degraded" }).waitFor();
   assert.deepEqual(await table.evaluate((it) => [it.scrollLeft, it === document.activeElement]), [150, true]);
   console.log("renewed, with focus and scroll position kept");
+  await page.getByText("All of zone=a is lost").waitFor();
+  const lost = table.locator("tbody tr", { hasText: "zone=a" }).locator("td");
+  const [diskFree, lag] = [lost.nth(3), lost.nth(6)];
+  assert.equal(await diskFree.textContent(), "?");
+  await lag.filter({ hasText: /^[1-9]/ }).waitFor();
   await inspect(browser, url, "degraded");
 
   scheduler.child.kill("SIGKILL");

@@ -1,0 +1,235 @@
+"""Maintenance by the manual, under load. Prints figures beside their targets.
+
+Usage: scenarios.py GO_WRITER ETCD SCENARIO, in new network and mount namespaces. The exit status
+depends only on counts, because pauses depend on the machine.
+"""
+
+import json
+import shutil
+import signal
+import string
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from zones import (
+    HOSTS,
+    KIVA,
+    MEMBERS,
+    Calls,
+    Zones,
+    ctl,
+    fetch,
+    is_ready,
+    shell,
+    slow_down,
+    store_of,
+    try_ctl,
+)
+
+GO_WRITER, ETCD, SCENARIO = sys.argv[1:]
+PYTHON_WRITER = [sys.executable, "-B", str(Path(__file__).with_name("python_writer.py"))]
+WRITERS = {
+    "go-raw": [GO_WRITER, "raw"],
+    "go-txn": [GO_WRITER, "txn"],
+    "python-kiva": [*PYTHON_WRITER, "kiva"],
+    "python-tikv": [*PYTHON_WRITER, "tikv"],
+}
+GO_WORKERS = 4
+ELECTION_TIMEOUT_MS = 500
+# A longer call counts as a time without writes.
+PAUSE_MS_MIN = 250
+
+
+def show(subject: str, figure: object, target: object) -> None:
+    print(f"  {subject:50} {figure!s:>12}   target {target}", flush=True)
+
+
+def show_calls(name: str, calls: Calls) -> int:
+    """Prints the figures of a writer, and returns its failed calls."""
+    show(f"{name}: failed calls", f"{len(calls.failures)}/{len(calls.durations_ms)}", 0)
+    show(f"{name}: longest call, ms", max(calls.durations_ms), ELECTION_TIMEOUT_MS)
+    for failure in sorted(set(calls.failures)):
+        print("   ", failure)
+    return len(calls.failures)
+
+
+def leads_all(host: int) -> bool:
+    return bool(store_of(host)["leaders"] == len(ctl("region", "list")))
+
+
+def groups_led_by(member: int) -> int:
+    return fetch(f"127.0.0.{member}:2379/metrics").count("_is_leader 1\n")
+
+
+def stop_by_the_manual(zones: Zones, kind: str, host: int) -> None:
+    zones.wait_for("the check", lambda: ctl("upgrade", "check"))
+    if kind == "store":
+        ctl("store", "drain", store_of(host)["id"])
+    zones.stop(f"{kind}-{host}")
+
+
+def rolling_restart(zones: Zones) -> bool:
+    """Zone c is behind a slow link, and its store misses 24 MiB."""
+    zones.start_cluster("bcdz")
+    slow_down(3)
+    stop_by_the_manual(zones, "store", 3)
+    zones.fill("abcd", 24)
+    for name, command in WRITERS.items():
+        zones.start(name, *command, MEMBERS)
+    bench = "bench --json --workload txn-commit --clients 2 --rate 50 --seconds 1200 --timeout 60"
+    zones.start("kiva", KIVA, *bench.split(), "--warmup=0", "--schedulers", MEMBERS)
+    first = {name: len(zones.calls(name).durations_ms) for name in WRITERS}
+    zones.start("store-3")
+    zones.wait_for("readiness", lambda: is_ready("127.0.0.3:20180"))
+    for kind, port in [("store", 20180), ("member", 2379)]:
+        for host in HOSTS:
+            stop_by_the_manual(zones, kind, host)
+            zones.start(f"{kind}-{host}")
+            zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:{port}"))
+    zones.stop("kiva")
+    summary = json.loads([line for line in zones.lines("kiva") if line.startswith("{")][-1])
+    failed: int = summary["errors"]
+    show("kiva: failed calls", f"{failed}/{summary['operations']}", 0)
+    show("kiva: longest call, ms", round(summary["max_us"] / 1000), ELECTION_TIMEOUT_MS)
+    for name in WRITERS:
+        failed += show_calls(name, zones.calls(name, first[name]))
+    return failed == 0
+
+
+def undrained_restarts(zones: Zones) -> bool:
+    """SIGTERM alone, to stores that also serve the commits of two regions."""
+    zones.start_cluster("bcdz")
+    zones.start("go-txn", *WRITERS["go-txn"], MEMBERS)
+    zones.start("python-kiva", *WRITERS["python-kiva"], MEMBERS.replace(":2379", ":20160"))
+    for host in HOSTS * 2:
+        zones.wait_for("the check", lambda: ctl("upgrade", "check"))
+        zones.stop(f"store-{host}")
+        zones.start(f"store-{host}")
+        zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:20180"))
+    return sum(show_calls(name, zones.calls(name)) for name in ["go-txn", "python-kiva"]) == 0
+
+
+def flapping_zone(zones: Zones) -> bool:
+    """The preferred zone freezes six times, for three of every ten seconds."""
+    zones.start_cluster("")
+    ctl("config", "set", "leader-zones", "a")
+    zones.start("writer", GO_WRITER, "raw", MEMBERS)
+    zones.wait_for("its leaders", partial(leads_all, 1))
+    with_leaders = 0
+    for _ in range(6):
+        with_leaders += store_of(1)["leaders"] > 0 or groups_led_by(1) > 0
+        for change, seconds in [(signal.SIGSTOP, 3), (signal.SIGCONT, 7)]:
+            for name in ["store-1", "member-1"]:
+                zones.processes[name].send_signal(change)
+            time.sleep(seconds)
+    show("failures that hit a leader", f"{with_leaders}/6", "<6")
+    return with_leaders < 6
+
+
+def etcd_restarts(zones: Zones) -> bool:
+    """Three rolling restarts of etcd, and the same of `kiva etcd`."""
+    slow_down(3)
+    initial = ",".join(f"{host}=http://127.0.0.{host}:2380" for host in HOSTS)
+    failed = {}
+    for name, server in [("etcd", [ETCD]), ("kiva", [KIVA, "etcd"])]:
+        for host in HOSTS:
+            url = f"http://127.0.0.{host}"
+            flags = (
+                f"--name {host} --data-dir {name}-{host} --initial-cluster {initial} "
+                f"--listen-client-urls {url}:2379 --advertise-client-urls {url}:2379 "
+                f"--listen-peer-urls {url}:2380 --initial-advertise-peer-urls {url}:2380"
+            )
+            zones.start(f"{name}-{host}", *server, *flags.split())
+        zones.wait_for("readiness", lambda: all(map(is_ready, MEMBERS.split(","))))
+        zones.start(name, GO_WRITER, "etcd", MEMBERS)
+        for host in HOSTS * 3:
+            # The client dials a member again after about a second.
+            time.sleep(2)
+            zones.stop(f"{name}-{host}")
+            zones.start(f"{name}-{host}")
+            zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:2379"))
+        calls = zones.calls(name)
+        failed[name] = len(calls.failures)
+        show(f"{name}: failed calls", f"{failed[name]}/{len(calls.durations_ms)}", failed["etcd"])
+        show(f"{name}: longest call, ms", max(calls.durations_ms), "-")
+        for process in list(zones.processes):
+            zones.kill(process)
+    return failed["kiva"] <= failed["etcd"]
+
+
+def preferred_store(zones: Zones) -> bool:
+    """The store of the preferred zone comes back 24 MiB behind, and gets all leaders in the end."""
+    zones.start_cluster("")
+    ctl("config", "set", "leader-zones", "c")
+    stop_by_the_manual(zones, "store", 3)
+    zones.fill("a", 24)
+    slow_down(3)
+    zones.start("writer", GO_WRITER, "raw", MEMBERS)
+    first = len(zones.calls("writer").durations_ms)
+    start = time.monotonic()
+    zones.start("store-3")
+    zones.wait_for("its leaders", partial(leads_all, 3))
+    calls = zones.calls("writer", first)
+    took = time.monotonic() - start
+    paused = sum(ms for ms in calls.durations_ms if ms >= PAUSE_MS_MIN) / 1000 / GO_WORKERS
+    show(f"share of {took:.0f} s without writes", f"{paused / took:.3f}", 0.02)
+    return not calls.failures
+
+
+def full_disk(zones: Zones) -> bool:
+    """The disk of the preferred zone fills while the store of zone c is being replaced."""
+    letters = string.ascii_lowercase
+    disk = zones.directory / "disk"
+    disk.mkdir()
+    shell(f"mount -t tmpfs -o size=2g tmpfs {disk}")
+    for name in ["store-1", "member-1"]:
+        (disk / name).mkdir()
+        (zones.directory / name).symlink_to(disk / name)
+    zones.start_cluster(letters[1:])
+    ctl("config", "set", "leader-zones", "a")
+    zones.fill(letters, 52)
+    zones.wait_for("its leaders", partial(leads_all, 1))
+    zones.wait_for("its member", lambda: groups_led_by(1) > 0)
+    slow_down(4)
+    zones.start_store(4)
+    zones.wait_for("the removal", lambda: ctl("store", "remove", store_of(3)["id"]))
+    shell(f"fallocate --length {shutil.disk_usage(disk).free - (150 << 20)} {disk}/ballast")
+    time.sleep(10)
+    with ThreadPoolExecutor(len(letters)) as pool:
+        puts = pool.map(lambda it: try_ctl("--timeout=3", "raw", "put", f"{it}/new", 1), letters)
+        refusing = sum(put.returncode != 0 for put in puts)
+    show("regions that refuse writes after 10 s", f"{refusing}/{len(letters)}", 0)
+    leads = groups_led_by(1)
+    show("groups that the full member leads", leads, 0)
+    shell(f"umount --lazy {disk}")
+    return refusing + leads == 0
+
+
+def main() -> None:
+    scenarios = [
+        rolling_restart,
+        undrained_restarts,
+        flapping_zone,
+        etcd_restarts,
+        preferred_store,
+        full_disk,
+    ]
+    scenario = {it.__name__: it for it in scenarios}[SCENARIO]
+    shell("ip link set lo up mtu 1500 gso_max_size 1500")
+    zones = Zones(Path(tempfile.mkdtemp(prefix="kiva-maintenance-")))
+    print(f"{SCENARIO}: {scenario.__doc__}", flush=True)
+    try:
+        has_passed = scenario(zones)
+    finally:
+        for name in list(zones.processes):
+            zones.kill(name)
+    if not has_passed:
+        sys.exit(f"FAILED. Logs and data are in {zones.directory}.")
+    shutil.rmtree(zones.directory)
+
+
+main()
