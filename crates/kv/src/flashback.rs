@@ -117,8 +117,11 @@ impl Executor {
             let locks = self.read(ctx, request.scan_lock(start, request.version)).await?;
             let Some(last) = locks.last() else { return Ok(()) };
             start = Key(kiva_base::successor(last.key.as_bytes()));
-            let writes = |lock: &&LockInfo| matches!(lock.kind, LockKind::Put | LockKind::Delete);
-            let old: Vec<_> = locks.iter().filter(writes).collect();
+            // Every lock of an async commit is part of the proof that it is committed.
+            let is_needed = |lock: &&LockInfo| {
+                lock.use_async_commit || matches!(lock.kind, LockKind::Put | LockKind::Delete)
+            };
+            let old: Vec<_> = locks.iter().filter(is_needed).collect();
             for lock in &old {
                 self.concurrency_manager().on_lock_met(lock);
             }

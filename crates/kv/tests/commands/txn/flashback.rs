@@ -143,6 +143,20 @@ fn a_flashback_that_could_lose_data_is_not_prepared() {
 }
 
 #[test]
+fn a_flashback_waits_for_an_old_async_commit_that_only_locks_its_keys() {
+    let mut store = changes::watched_store();
+    let at = |offset| Timestamp(changes::COVERED + offset);
+    let mode = CommitMode::Async { secondaries: vec!["z".into()] };
+    let mut locking = Prewrite { mode, ..prewrite(&[("k", ""), ("z", "1")], at(10).0) };
+    locking.mutations[0].op = kiva_txn::MutationOp::Lock;
+    assert_eq!(write(&store, locking).unwrap().min_commit_ts, at(11));
+    let request = Flashback { version: at(20), start_ts: at(50), ..request() };
+    assert!(prepare(&mut store, &request).unwrap_err().contains("not resolved"));
+    write(&store, commit(&["k"], at(10).0, at(11).0)).unwrap();
+    prepare(&mut store, &request).unwrap();
+}
+
+#[test]
 fn a_feed_waits_for_a_flashback_and_gets_its_versions() {
     let mut store = Store::new();
     set(&store, 10, &[("b", Some("1"))]);
