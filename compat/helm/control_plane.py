@@ -92,6 +92,7 @@ def start() -> None:
         --tls-cert-file=certs/node.pem --tls-private-key-file=certs/node-key.pem
         --token-auth-file=tokens.csv --authorization-mode=RBAC
         --disable-admission-plugins=TaintNodesByCondition
+        --feature-gates=PodTopologyLabelsAdmission=true
         --service-account-key-file=certs/node.pem
         --service-account-signing-key-file=certs/node-key.pem --service-account-issuer=test"""
     spawn("apiserver", ["kube-apiserver", *flags.split()])
