@@ -296,9 +296,16 @@ fn leader_transfer_refuses_lagging_targets_and_stale_epochs() {
 /// Some clients give up when told that a store is busy, but continue when told the new leader.
 #[test]
 fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
-    let mut cluster = TestCluster::led(3);
     for is_answered in [true, false] {
-        cluster.message_filter = Box::new(|envelope| envelope.to.store != store_id(2));
+        let mut cluster = TestCluster::led(3);
+        let (hold, held) = std::sync::mpsc::channel();
+        cluster.message_filter = Box::new(move |envelope| {
+            let is_held = envelope.to.store == store_id(2);
+            if is_held {
+                hold.send(envelope.clone()).unwrap();
+            }
+            !is_held
+        });
         cluster.admin(AdminCommand::TransferLeader(peer(2))).unwrap();
         let replica = cluster.replica(1, "k").unwrap();
         let term = cluster.peer_info(1).term;
@@ -308,11 +315,10 @@ fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
             // The transfer fails. The same leader continues, and executes the write.
             cluster.tick(20);
             assert_eq!(cluster.poll(&mut write), Some(Ok(())));
-            cluster.heal();
-            cluster.tick(4);
             continue;
         }
         cluster.heal();
+        cluster.stores[&2].opened.inbox.deliver(held.try_iter());
         cluster.tick(4);
         let refused = cluster.poll(&mut write).expect("another one leads");
         let leader = Some(peer(2));
