@@ -8,9 +8,9 @@ fn upgrade(address: &str, words: &[&str]) -> CommandResult {
     kiva(&[&["ctl", "--schedulers", address, "upgrade"], words].concat())
 }
 
-/// Repeats the check until it ends with `code`, and returns its table.
-async fn check_ends_with(address: &str, code: i32) -> String {
-    let attempt = async || Some(upgrade(address, &["check"])).filter(|it| it.code == Some(code));
+/// Repeats the check until it passes, and returns its table.
+async fn passed_check(address: &str) -> String {
+    let attempt = async || Some(upgrade(address, &["check"])).filter(|it| it.code == Some(0));
     eventually(attempt).await.stdout
 }
 
@@ -18,12 +18,14 @@ async fn check_ends_with(address: &str, code: i32) -> String {
 async fn the_check_of_kiva_etcd_passes_only_while_all_members_are_up() {
     let mut members = Members::start(3, "");
     let peer = members.peer_address(0);
-    check_ends_with(&peer, 0).await;
+    passed_check(&peer).await;
     members.kill(2);
-    let table = check_ends_with(&peer, 1).await;
-    assert!(table.contains("down: member"), "{table}");
+    // The check may fail for the lag of the member before its silence is known.
+    let attempt = async || Some(upgrade(&peer, &["check"]));
+    let is_down = |it: &CommandResult| it.stdout.contains("down: member");
+    assert_eq!(eventually(async || attempt().await.filter(is_down)).await.code, Some(1));
     members.restart();
-    let table = check_ends_with(&peer, 0).await;
+    let table = passed_check(&peer).await;
     assert!(!table.contains("stores") && !table.contains("warning"), "{table}");
     let shown = upgrade(&peer, &["status"]).done();
     assert!(shown.contains(&members.peer_address(2)), "{shown}");
@@ -47,6 +49,6 @@ async fn a_learner_of_kiva_etcd_neither_fails_the_check_nor_counts_for_the_major
     let learner = MemberAddRequest { peer_ur_ls, is_learner: true };
     members.client(0).await.cluster().member_add(learner).await.unwrap();
     members.join();
-    let table = check_ends_with(&members.peer_address(0), 0).await;
+    let table = passed_check(&members.peer_address(0)).await;
     assert!(table.contains("no vote: member 3") && table.contains("fewer than 3"), "{table}");
 }
