@@ -30,6 +30,9 @@ pub const KEY_SIZE_MAX: usize = 64;
 /// Rows of the tables of regions, operators and slow commands.
 pub const ROWS_MAX: usize = 10;
 
+/// Fewest voters of a group that keeps its majority without one of them.
+pub const VOTERS_MIN: usize = 3;
+
 /// Share of a disk below which its free space is a warning, in percent. Writes stop at about 5.
 pub const DISK_LOW_PERCENT: u64 = 10;
 

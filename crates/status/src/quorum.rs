@@ -6,10 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::document::{MemberState, NodeStanding};
 use crate::facts::{ClusterFacts, RegionFacts, VoterFacts};
+use crate::limits::VOTERS_MIN;
 use crate::units::plural;
-
-/// Fewest voters of a group that keeps its majority without one of them.
-const VOTERS_MIN: usize = 3;
 
 /// Voters of a Raft group.
 pub(crate) struct Quorum {

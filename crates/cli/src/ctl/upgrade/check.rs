@@ -10,12 +10,11 @@ use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table};
 use kiva_status::StatusDocument;
+use kiva_status::limits::VOTERS_MIN;
 use serde_json::json;
 
 use crate::ctl::{status, store};
 
-/// Fewest voters of a group that keeps its majority without one of them.
-const VOTERS_MIN: usize = 3;
 /// Used share of a disk from which a store may lack the room to catch up, in percent.
 const DISK_PERCENT_MAX: u64 = 80;
 
