@@ -13,7 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{
-    Clock, Epoch, KeyRange, Moment, RaftTerm, Region, RegionError, RegionId, StoreId, Timestamp,
+    Clock, Epoch, KeyRange, Moment, Peer, PeerRole, RaftTerm, Region, RegionError, RegionId,
+    StoreId, Timestamp,
 };
 use kiva_engine::{Engine, EngineSnapshot, WriteBatch};
 use kiva_raftlog::Log;
@@ -178,6 +179,19 @@ impl Router {
     /// Returns the nodes on which followers of this one's leaders are down or pending.
     pub fn follower_lags(&self) -> BTreeMap<StoreId, FollowerLag> {
         self.shared.regions.follower_lags()
+    }
+
+    /// Picks a wanted voter to succeed the local leader of a region, the least behind first.
+    pub fn successor(&self, region: RegionId, is_wanted: impl Fn(StoreId) -> bool) -> Option<Peer> {
+        let delegate = self.read_delegate(region)?;
+        let leader = delegate.info();
+        let lags = delegate.follower_lags();
+        let lag = |peer: &Peer| {
+            let (_, lag) = lags.iter().find(|(store, _)| *store == peer.store)?;
+            Some((lag.is_down, lag.entries))
+        };
+        let voters = leader.region.peers.iter().copied().filter(|it| it.role == PeerRole::Voter);
+        voters.filter(|it| it.id != leader.peer.id && is_wanted(it.store)).min_by_key(lag)
     }
 
     /// Returns the regions whose local replica has lost keys to a damaged file, by id.

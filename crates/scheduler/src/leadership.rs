@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use futures_util::future::select;
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Peer, PeerRole, StoreId};
+use kiva_base::{Clock, StoreId};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::router::Router;
@@ -125,18 +125,9 @@ impl LeaderLoop {
         let Some(status) = self.router.inspect(REGION).await else { return };
         let Some(record) = &status.record else { return };
         let progress = MemberProgress::from_status(&status);
-        let can_lead = |peer: &&Peer| {
-            peer.role == PeerRole::Voter
-                && peer.store != progress.leader
-                && progress.active.contains(&peer.store)
-                && is_wanted(peer.store)
-        };
-        let lags = self.router.follower_lags();
-        let successors = record.region.peers.iter().filter(can_lead);
-        let Some(successor) = successors.min_by_key(|it| lags.contains_key(&it.store)) else {
-            return;
-        };
-        let transfer = AdminCommand::TransferLeader(*successor);
+        let can_lead = |member| progress.active.contains(&member) && is_wanted(member);
+        let Some(successor) = self.router.successor(REGION, can_lead) else { return };
+        let transfer = AdminCommand::TransferLeader(successor);
         let started = self.router.admin(REGION, record.region.epoch, transfer).await;
         let deadline = self.clock.now() + LEADERSHIP_TRANSFER_MAX;
         while started.is_ok() && replica.is_still_leader() && self.clock.now() < deadline {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kiva_base::{Clock, Peer, PeerRole};
+use kiva_base::{Clock, Peer};
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
@@ -30,14 +30,12 @@ impl StoreLifecycle {
     pub async fn resign(&self, router: &Router, machine: &MachineMonitor) {
         machine.set_stopping();
         self.stopping.notify();
-        if !router.regions().iter().any(|it| other_voters(it).next().is_some()) {
+        if router.regions().iter().all(|it| successor(router, it).is_none()) {
             return;
         }
         // The scheduler knows the best successors. If it is away, or finds none, any will do.
-        let left = wait_for_transfers(router, &*machine.clock).await;
-        let lags = router.follower_lags();
-        for leader in left {
-            if let Some(to) = other_voters(&leader).min_by_key(|it| lags.contains_key(&it.store)) {
+        for leader in wait_for_transfers(router, &*machine.clock).await {
+            if let Some(to) = successor(router, &leader) {
                 let region = leader.region.id;
                 router.on_placement_command(PlacementCommand::TransferLeader { region, to });
             }
@@ -53,7 +51,7 @@ async fn wait_for_transfers(router: &Router, clock: &dyn Clock) -> Vec<Arc<PeerI
     let mut fewest = usize::MAX;
     loop {
         let mut led = router.regions();
-        led.retain(|it| it.is_leader() && other_voters(it).next().is_some());
+        led.retain(|it| it.is_leader() && successor(router, it).is_some());
         if led.len() < fewest {
             fewest = led.len();
             give_up = end.min(clock.now() + RESIGN_SILENCE_MAX);
@@ -65,7 +63,6 @@ async fn wait_for_transfers(router: &Router, clock: &dyn Clock) -> Vec<Arc<PeerI
     }
 }
 
-fn other_voters(peer: &PeerInfo) -> impl Iterator<Item = Peer> {
-    let others = peer.region.peers.iter().filter(|it| it.id != peer.peer.id);
-    others.filter(|it| it.role == PeerRole::Voter).copied()
+fn successor(router: &Router, peer: &PeerInfo) -> Option<Peer> {
+    router.successor(peer.region.id, |_| true)
 }
