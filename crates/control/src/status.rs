@@ -175,13 +175,7 @@ impl LeaderView {
             nodes.get(&ClusterNode::Store(store)).is_some_and(|it| it.report.hung_disk.is_some())
         };
         let cluster = self.scheduler.cluster_view();
-        // Reports say nothing about the next seconds of these.
-        let is_in_doubt = |id: &StoreId| {
-            cluster.stores[id].is_silent
-                || self.scheduler.is_draining(*id)
-                || self.scheduler.is_restarting(ClusterNode::Store(*id))
-        };
-        let in_doubt = BTreeSet::from_iter(cluster.stores.keys().copied().filter(is_in_doubt));
+        let check = self.scheduler.voter_check();
         let region = |report: Arc<RegionHeartbeat>| {
             let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
             let voters = voters.map(|peer| VoterFacts {
@@ -189,9 +183,7 @@ impl LeaderView {
                 is_working: report.down_seconds(peer.id).is_none()
                     && cluster.peer_health(&report, peer) != PeerHealth::LostLog
                     && !is_hung(peer.store),
-                is_behind: !report.is_reported()
-                    || !cluster.is_reliable(&report, peer)
-                    || in_doubt.contains(&peer.store),
+                is_behind: !report.is_reported() || check.is_behind(&report, peer),
                 is_leaderless: leaderless
                     .contains(&(ClusterNode::Store(peer.store), report.region.id)),
             });

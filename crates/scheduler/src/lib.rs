@@ -87,7 +87,9 @@ pub use members::{JoinRequest, Member};
 pub use operator::Instruction;
 pub use regions::RegionHeartbeat;
 pub use scheduler::metrics::{RegionCensus, SchedulerCounters};
-pub use scheduler::{Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription};
+pub use scheduler::{
+    Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription, VoterCheck,
+};
 pub use settings::{ApiVersion, ClusterSettings, RequestedSettings};
 pub use storage::LeadershipLost;
 pub use store::{Store, StoreSettings, StoreState, StoreStats, StoreView};

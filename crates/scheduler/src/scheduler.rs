@@ -55,6 +55,7 @@ use placer::{Placer, PlacerMail};
 use time::{NodeReports, Timekeeper};
 
 pub use gc::SafePointAdvance;
+pub use nodes::VoterCheck;
 pub use placement::{RegionOrder, StoreDescription};
 
 /// Options of a scheduler without other members.

@@ -1,19 +1,33 @@
 //! Judgement of nodes by their own reports, and by those of the leaders that they follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kiva_base::{Moment, PeerRole, RegionId, StoreId};
+use kiva_base::{Moment, Peer, PeerRole, RegionId, StoreId};
 use kiva_raftstore::options::Options;
 
 use super::Scheduler;
 use crate::candidate::{Candidate, LeaderMove};
-use crate::cluster::FreeSpace;
+use crate::cluster::{ClusterView, FreeSpace};
 use crate::limits::{PREFERRED_LEADER_DELAY, START_DOUBT_TIMEOUTS, STORE_SILENT};
 use crate::node_history::NodeFailures;
 use crate::node_report::NodeCondition;
-use crate::regions::PeerKind;
+use crate::regions::{PeerKind, RegionHeartbeat};
 use crate::upgrade::ClusterNode;
+
+/// Judge of the voters of regions, for the status and for the readiness of stores.
+pub struct VoterCheck {
+    cluster: ClusterView,
+    /// Stores about whose next seconds the reports say nothing.
+    in_doubt: BTreeSet<StoreId>,
+}
+
+impl VoterCheck {
+    /// Returns true if the region cannot rely on the vote of this peer.
+    pub fn is_behind(&self, report: &RegionHeartbeat, voter: &Peer) -> bool {
+        self.in_doubt.contains(&voter.store) || !self.cluster.is_reliable(report, voter)
+    }
+}
 
 impl Scheduler {
     /// Returns the nodes with replicas that are down or pending, and the entries that they lack.
@@ -30,7 +44,7 @@ impl Scheduler {
 
     /// Returns true if the reports about a node say nothing about its next seconds: it stops, or
     /// has only just disconnected or started.
-    pub fn is_restarting(&self, node: ClusterNode) -> bool {
+    fn is_restarting(&self, node: ClusterNode) -> bool {
         let tick = Duration::from_millis(self.settings().tick_ms.into());
         let timeout = self.config().election_timeout.max(tick * Options::new(0).election_ticks);
         let state = self.shared.state();
@@ -42,6 +56,18 @@ impl Scheduler {
         state.nodes.is_stopping(node) || matches!(node, ClusterNode::Store(id) if is_changing(id))
     }
 
+    /// Returns the judge of voters for this moment.
+    pub fn voter_check(&self) -> VoterCheck {
+        let cluster = self.cluster_view();
+        let is_in_doubt = |id: &StoreId| {
+            cluster.stores[id].is_silent
+                || self.is_draining(*id)
+                || self.is_restarting(ClusterNode::Store(*id))
+        };
+        let in_doubt = cluster.stores.keys().copied().filter(is_in_doubt).collect();
+        VoterCheck { cluster, in_doubt }
+    }
+
     /// Returns true if a group cannot rely on the vote of this node.
     pub fn is_behind(&self, node: ClusterNode) -> bool {
         let ClusterNode::Store(store) = node else {
@@ -50,15 +76,14 @@ impl Scheduler {
         if self.shared.unloaded().is_some() {
             return true;
         }
-        let is_restarting = self.is_restarting(node);
-        let cluster = self.cluster_view();
+        let check = self.voter_check();
         let state = self.shared.state();
         let first = RegionId::new(1).expect("not zero");
         let kinds = [PeerKind::Pending, PeerKind::Follower, PeerKind::Leader].into_iter();
         let regions = kinds.flat_map(|kind| state.regions().on_store(store, kind, first));
         regions.filter(|report| report.region.peers.len() > 1).any(|report| {
             let voter = report.region.peer_on(store).filter(|it| it.role == PeerRole::Voter);
-            voter.is_some_and(|it| is_restarting || !cluster.is_reliable(report, &it))
+            voter.is_some_and(|it| check.is_behind(report, &it))
         })
     }
 
