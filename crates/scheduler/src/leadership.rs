@@ -206,9 +206,13 @@ impl LeaderLoop {
         {
             // A leader that is leaving as well may never learn that the need has ended.
             if scheduler.member(progress.leader.get()).is_err() {
+                scheduler.prepare_transfer().await;
                 self.transfer_leadership().await;
             }
             return true;
+        }
+        if matches!(change, AdminCommand::TransferLeader(_)) {
+            scheduler.prepare_transfer().await;
         }
         info!(?change, "changing the peers of the scheduler's region");
         let changed = self.router.admin(REGION, record.region.epoch, change).await;

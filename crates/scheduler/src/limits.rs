@@ -9,6 +9,10 @@ use kiva_base::Timestamp;
 /// idle scheduler writes nothing, a busy one once per half window.
 pub const TIMESTAMP_WINDOW: Duration = Duration::from_secs(3);
 
+/// Length of that window before a leader transfer. Locks age by what the successor skips, and
+/// those of official clients live for three seconds.
+pub const TIMESTAMP_WINDOW_SHORT: Duration = Duration::from_millis(250);
+
 /// Maximum lead of the timestamp oracle over its clock when a millisecond has too few timestamps.
 /// Beyond it requests are rejected, because locks would seem to expire early.
 pub const TIMESTAMP_AHEAD_MAX: Duration = Duration::from_secs(10);

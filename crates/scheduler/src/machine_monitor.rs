@@ -65,6 +65,11 @@ impl MachineMonitor {
         self.is_starting.fetch_and(is_behind, Ordering::Relaxed);
     }
 
+    /// Returns true during an orderly stop.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Marks the beginning of an orderly stop.
     pub fn set_stopping(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
@@ -89,7 +94,7 @@ impl MachineMonitor {
             hung_disk,
             space: self.space(),
             is_starting: self.is_starting(),
-            is_stopping: self.is_stopping.load(Ordering::Relaxed),
+            is_stopping: self.is_stopping(),
             ..NodeReport::default()
         }
     }

@@ -74,7 +74,7 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
 fn skip_lost_records(version: ClusterVersion, id_max: u64, latest_ms: u64) -> WriteBatch {
     let end_ms = latest_ms + RECOVERY_TIMESTAMP_GAP.as_secs() * 1_000;
     let mut batch = StateCommand::ReserveIds { end: id_max + RECOVERY_ID_GAP }.records();
-    batch.append(&StateCommand::ExtendTimestampWindow { end_ms }.records());
+    batch.append(&StateCommand::SetTimestampWindow { end_ms }.records());
     if version.allows(Feature::RangeJournal) {
         let gap = RangeJournal::default().record_gap(Timestamp::new(end_ms, 0).prev());
         batch.append(&StateCommand::PatchRangeJournal(gap).records());

@@ -357,7 +357,7 @@ impl Scheduler {
         if self.shared.flaws.has(SchedulerFlaw::UnsavedTimestampWindow) {
             self.shared.timekeeper().oracle.on_saved(end_ms);
         }
-        self.save(writer, StateCommand::ExtendTimestampWindow { end_ms }).await?;
+        self.save(writer, StateCommand::SetTimestampWindow { end_ms }).await?;
         self.shared.counters.timestamp_windows.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -605,7 +605,7 @@ impl Scheduler {
 
     fn apply(&self, command: StateCommand) {
         match &command {
-            StateCommand::ExtendTimestampWindow { end_ms } => {
+            StateCommand::SetTimestampWindow { end_ms } => {
                 self.shared.timekeeper().oracle.on_saved(*end_ms)
             }
             StateCommand::ReserveIds { end } => self.shared.ids().on_saved(*end),

@@ -405,7 +405,7 @@ impl State {
                 // The region was saved with the same command.
                 self.regions.on_loaded([]);
             }
-            StateCommand::ExtendTimestampWindow { end_ms } => self.window_end_ms = end_ms,
+            StateCommand::SetTimestampWindow { end_ms } => self.window_end_ms = end_ms,
             StateCommand::ReserveIds { end } => self.ids_end = end,
             StateCommand::PutMember(member) => self.members.put(member),
             StateCommand::PutMembers(all) => {
@@ -516,7 +516,7 @@ impl StateCommand {
                 put(&key_with_id(STORE, store.id.get()), &wire::encode_store(store));
                 put(&key_with_id(REGION, region.region.id.get()), &wire::encode_region(region));
             }
-            Self::ExtendTimestampWindow { end_ms } => put(WINDOW, &end_ms.to_be_bytes()),
+            Self::SetTimestampWindow { end_ms } => put(WINDOW, &end_ms.to_be_bytes()),
             Self::ReserveIds { end } => put(IDS, &end.to_be_bytes()),
             Self::PutMembers(all) => {
                 for member in all {

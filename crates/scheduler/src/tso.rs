@@ -13,6 +13,8 @@
 //!                                           └ a restart continues here
 //! ```
 //!
+//! A leader that is about to hand over gives most of its window back, so that no lock expires.
+//!
 //! **The system clock is not trusted.** TTLs are measured by the physical part of timestamps, so it
 //! has to advance like time: at normal speed while the system clock is close, at half speed while
 //! that is behind (after it was set back), and at double speed while that is far ahead (after it
@@ -24,19 +26,20 @@
 //! Invariants:
 //!
 //! - Every timestamp is larger than all that were allocated before, by this or an earlier process.
-//! - Every timestamp is below a window end that was saved before.
+//! - Every timestamp is below the window end that was saved last.
 
 use std::time::Duration;
 
 use kiva_base::{Moment, Timestamp};
 
 use crate::limits::{
-    CLOCK_CORRECTION_MAX, TIMESTAMP_ADVANCE_MAX, TIMESTAMP_AHEAD_MAX, TIMESTAMP_WINDOW, WALL_MAX_MS,
+    CLOCK_CORRECTION_MAX, TIMESTAMP_ADVANCE_MAX, TIMESTAMP_AHEAD_MAX, TIMESTAMP_WINDOW,
+    TIMESTAMP_WINDOW_SHORT, WALL_MAX_MS,
 };
 
 /// The oracle. Pure: it gets the time and confirmations of saved windows as arguments.
 ///
-/// Invariants: `last` is below `window_end_ms` unless nothing was allocated yet; neither decreases.
+/// Invariants: `last` never decreases, and is below `window_end_ms` once something was allocated.
 #[derive(Debug)]
 pub struct TimestampOracle {
     clock: SmoothedClock,
@@ -46,6 +49,8 @@ pub struct TimestampOracle {
     window_end_ms: u64,
     /// True if a timestamp was allocated since the window was last extended.
     is_used: bool,
+    /// End of the time in which windows are short.
+    short_until: Moment,
 }
 
 impl TimestampOracle {
@@ -59,6 +64,7 @@ impl TimestampOracle {
             last: Timestamp::new(window_end_ms, 0).prev(),
             window_end_ms,
             is_used: true,
+            short_until: now,
         }
     }
 
@@ -94,14 +100,26 @@ impl TimestampOracle {
         let physical_ms = self.physical_ms();
         let ahead_ms = physical_ms - self.clock.physical_ms();
         (ahead_ms <= millis(TIMESTAMP_AHEAD_MAX))
-            .then(|| self.window_end_ms.max(physical_ms + 1 + millis(TIMESTAMP_WINDOW)))
+            .then(|| self.window_end_ms.max(physical_ms + 1 + self.window_ms(now)))
     }
 
     /// Returns true if a new window should be saved before requests have to wait for it: the oracle
     /// is in use, and half of the window is over.
     pub fn is_window_due(&mut self, now: Moment, wall_ms: u64) -> bool {
         self.clock.advance(now, wall_ms);
-        self.is_used && self.physical_ms() + millis(TIMESTAMP_WINDOW) / 2 >= self.window_end_ms
+        self.is_used && self.physical_ms() + self.window_ms(now) / 2 >= self.window_end_ms
+    }
+
+    /// Keeps windows short for a while. Returns the end to save if the present one has shrunk.
+    pub fn shorten_window(&mut self, now: Moment, wall_ms: u64) -> Option<u64> {
+        self.short_until = now + TIMESTAMP_WINDOW;
+        let end_ms = self.now_ms(now, wall_ms) + 1 + self.window_ms(now);
+        if end_ms >= self.window_end_ms {
+            return None;
+        }
+        // Before the write, because requests go on meanwhile.
+        self.window_end_ms = end_ms;
+        Some(end_ms)
     }
 
     /// Sets the clock forward, so that all later timestamps are above `ts`. The next window makes
@@ -133,6 +151,10 @@ impl TimestampOracle {
         assert!(window_end_ms >= before, "window went from {before} to {window_end_ms}");
         self.window_end_ms = window_end_ms;
         self.is_used = false;
+    }
+
+    fn window_ms(&self, now: Moment) -> u64 {
+        millis(if now < self.short_until { TIMESTAMP_WINDOW_SHORT } else { TIMESTAMP_WINDOW })
     }
 
     fn physical_ms(&self) -> u64 {

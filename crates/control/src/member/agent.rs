@@ -384,6 +384,11 @@ impl MemberAgent {
             let reporting = async {
                 if let Some(verdict) = self.send_report(&watch.leader(), versions).await? {
                     *watch.failures.lock().ignore_poison() = (verdict.failures, clock.now());
+                    if let Some(own) = watch.own_scheduler()
+                        && (self.ports.machine.is_stopping() || !verdict.better_leaders.is_empty())
+                    {
+                        own.prepare_transfer().await;
+                    }
                     for member in verdict.better_leaders {
                         self.groups.hand_over(|it| it == member).await;
                     }

@@ -5,15 +5,17 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use kiva_base::Moment;
+use kiva_base::clock::with_timeout;
 use tracing::warn;
 
 use super::{POISONED, Scheduler};
 use crate::cluster_time::{ClockVote, ClusterTime, advanced, agree, offset_ms};
 use crate::limits::{
-    CLOCK_VOTE_WAIT_MAX, CLUSTER_TIME_DELAY_MAX, LEADERSHIP_POLL_INTERVAL, NODE_REPORT_AGE_MAX,
-    VERSION_REPORT_INTERVAL,
+    CLOCK_VOTE_WAIT_MAX, CLUSTER_TIME_DELAY_MAX, LEADERSHIP_POLL_INTERVAL, LEADERSHIP_TRANSFER_MAX,
+    NODE_REPORT_AGE_MAX, VERSION_REPORT_INTERVAL,
 };
 use crate::node_report::{NodeCondition, NodeReport};
+use crate::state::StateCommand;
 use crate::storage::LeadershipLost;
 use crate::store::StoreState;
 use crate::tso::TimestampOracle;
@@ -123,6 +125,21 @@ impl Scheduler {
     /// Returns false while a new leader doubts its clock, and waits for those of other nodes.
     pub fn is_time_settled(&self) -> bool {
         self.shared.timekeeper().time.is_settled()
+    }
+
+    /// Gives back the reserved timestamps, which a successor would have to skip. Saves, but holds
+    /// no transfer up for long: its cause may be a disk that hangs.
+    pub async fn prepare_transfer(&self) {
+        let shorten = async {
+            let mut writer = self.writer().await?;
+            match self.with_oracle(TimestampOracle::shorten_window) {
+                Some(end_ms) => {
+                    self.write(&mut writer, StateCommand::SetTimestampWindow { end_ms }).await
+                }
+                None => Ok(()),
+            }
+        };
+        with_timeout(&*self.shared.clock, LEADERSHIP_TRANSFER_MAX, shorten).await;
     }
 
     /// Calls `run` with the oracle, the present moment and the cluster time.

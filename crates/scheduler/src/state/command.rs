@@ -35,7 +35,7 @@ pub enum StateCommand {
         region: Box<RegionHeartbeat>,
     },
     /// Allows timestamps up to this time.
-    ExtendTimestampWindow {
+    SetTimestampWindow {
         /// End of the window in Unix milliseconds.
         end_ms: u64,
     },

@@ -115,7 +115,7 @@ fn saved_state_is_loaded() {
     let (state, loaded) = both([
         StateCommand::CreateCluster(meta()),
         StateCommand::Bootstrap { store: store(1), region: Box::new(region(2, "", "", 1)) },
-        StateCommand::ExtendTimestampWindow { end_ms: 42 },
+        StateCommand::SetTimestampWindow { end_ms: 42 },
         StateCommand::ReserveIds { end: 1_001 },
         StateCommand::PutMember(member(false)),
         StateCommand::PutMember(member(true)),

@@ -92,6 +92,7 @@ enum Event {
     AdvanceTime(u64),
     SetClock(u64),
     Maintain,
+    PrepareTransfer,
     Crash(u8),
     FailWrite(bool),
     FailFlush,
@@ -106,6 +107,7 @@ fn event() -> impl Strategy<Value = Event> {
         4 => (0..4_000_u64).prop_map(Event::AdvanceTime),
         2 => (0..3_000_000_u64).prop_map(Event::SetClock),
         2 => Just(Event::Maintain),
+        2 => Just(Event::PrepareTransfer),
         3 => any::<u8>().prop_map(Event::Crash),
         1 => any::<bool>().prop_map(Event::FailWrite),
         1 => Just(Event::FailFlush),
@@ -147,6 +149,10 @@ proptest! {
                 }
                 Event::Maintain => {
                     let _ = done(test.scheduler.maintain());
+                    None
+                }
+                Event::PrepareTransfer => {
+                    done(test.scheduler.prepare_transfer());
                     None
                 }
                 Event::Crash(survivors) => {

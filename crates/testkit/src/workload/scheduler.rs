@@ -28,6 +28,8 @@ use super::{ClientTask, Workload, WorkloadClient};
 pub enum SchedulerCall {
     /// Allocates this many timestamps.
     Timestamps(u32),
+    /// Shortens the window of timestamps, as a leader does before a transfer.
+    PrepareTransfer,
     /// Allocates this many ids.
     Ids(u32),
     /// Advances the safe point to at least this timestamp.
@@ -43,6 +45,8 @@ pub enum SchedulerCall {
 pub enum SchedulerReply {
     /// Last of the allocated timestamps or ids.
     Last(u64),
+    /// Reply without a value.
+    Done,
     /// Current safe point.
     SafePoint(u64),
     /// Version of the region, if known.
@@ -153,6 +157,7 @@ impl Workload for SchedulerWorkload {
             while !is_stopped.load(Ordering::Relaxed) {
                 let roll = client.rng.number(0..100);
                 let request = match roll {
+                    0 if client.rng.index(16) == 0 => SchedulerCall::PrepareTransfer,
                     0..70 => SchedulerCall::Timestamps(1 + client.rng.number(0..100) as u32),
                     70..80 => SchedulerCall::Ids(1 + client.rng.number(0..400) as u32),
                     80..90 => {

@@ -238,6 +238,10 @@ impl MemberScheduler {
                 }
                 Err(refusal) => Err(refusal.into()),
             },
+            SchedulerCall::PrepareTransfer => {
+                scheduler.prepare_transfer().await;
+                Ok(SchedulerReply::Done)
+            }
             SchedulerCall::Ids(count) => scheduler.ids(count).await.map(SchedulerReply::Last),
             SchedulerCall::AdvanceSafePoint(to) => {
                 let updated = scheduler.update_safe_point(Timestamp(to)).await;
