@@ -141,6 +141,8 @@ impl LeaderLoop {
         replica: LeaderReplica,
         observer: &dyn LeaderObserver,
     ) -> Result<(), SchedulerOpenError> {
+        // Calls wait here from now on, instead of going to the last leader.
+        observer.on_leader_change(SchedulerLeader::Unknown);
         let replica = Arc::new(replica);
         // The read comes after all earlier writes, including writes of this member in this term
         // with an unknown result.

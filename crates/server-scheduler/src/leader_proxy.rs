@@ -3,6 +3,8 @@
 //! A member of the scheduler serves requests itself while it leads. Otherwise it forwards every
 //! call to the leader, streams included, so that clients may connect to any member. While there is
 //! no leader a call waits: an election takes less time than the retry of most clients.
+//!
+//! A call is forwarded only once. If it reaches a former leader, that sends it back.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -25,15 +27,18 @@ use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::PortService;
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
-use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX};
+use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, MISDIRECTED_WAIT};
 
 /// Path of the standard health service, which every member also serves.
 const HEALTH: &str = "/grpc.health.v1.Health/";
+
+/// Header of the response to a forwarded call that has reached a follower, and was not executed.
+const MISDIRECTED: &str = "kiva-misdirected";
 
 /// Calls that a new leader serves before it has loaded the regions: those by which clients find it
 /// and get timestamps, and by which nodes confirm its clock.
@@ -119,6 +124,7 @@ impl LeaderProxy {
                 Err(error) => return unavailable_response(is_grpc, &error.to_string()),
             }
         };
+        let arrived = Instant::now();
         let mut give_up = pin!(sleep(LEADER_WAIT_MAX));
         let mut reason: Arc<str> = LeadershipLost.to_string().into();
         loop {
@@ -137,12 +143,17 @@ impl LeaderProxy {
                     if let Some(channel) = self.connection_to(&address).await {
                         let Some(body) = retryable.next() else { break };
                         match forward(channel, Request::from_parts(head.clone(), body)).await {
+                            Some(answer) if answer.headers().contains_key(MISDIRECTED) => {}
                             Some(answer) => return answer,
                             None => self.disconnect(&address),
                         }
                     }
                 }
-                LeaderRoute::Remote(_) => {}
+                LeaderRoute::Remote(_) if arrived.elapsed() < MISDIRECTED_WAIT => {}
+                LeaderRoute::Remote(_) => {
+                    let refusal = unavailable_response(is_grpc, &LeadershipLost.to_string());
+                    return ([(MISDIRECTED, "1")], refusal).into_response();
+                }
                 LeaderRoute::NoLeader(known) => reason = known,
             }
             tokio::select! {
@@ -230,5 +241,37 @@ impl Service<Request<Body>> for LeaderProxy {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let front = self.clone();
         Box::pin(async move { Ok(front.serve(request).await) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Starts a member with a fixed route, and returns its address.
+    async fn member(route: LeaderRoute) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        kiva_server_rpc::runtime::spawn(async move {
+            let route = watch::Sender::new(route);
+            let proxy = LeaderProxy::new(Dialer::default(), route.subscribe());
+            axum::serve(listener, Router::new().fallback_service(proxy)).await.unwrap();
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_call_that_reaches_a_former_leader_goes_on_to_the_new_one() {
+        let echo = PortService::from_router(Router::new().fallback(async |body: String| body));
+        let leader = member(LeaderRoute::Local(echo)).await;
+        let former = member(LeaderRoute::Remote(Arc::new(|| None))).await;
+        let leaders = Mutex::new([former, leader].into_iter());
+        let route = LeaderRoute::Remote(Arc::new(move || leaders.lock().unwrap().next()));
+        let route = watch::Sender::new(route);
+        let proxy = LeaderProxy::new(Dialer::default(), route.subscribe());
+        let answer = proxy.serve(Request::post("/").body("call".into()).unwrap()).await;
+        assert_eq!(to_bytes(answer.into_body(), 1024).await.unwrap(), "call");
     }
 }

@@ -23,6 +23,10 @@ pub const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Interval of attempts to reach the leader during that wait.
 pub const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Time for which a follower keeps a call that was forwarded to it. Its sender may just have been
+/// the first to learn that it leads.
+pub const MISDIRECTED_WAIT: Duration = Duration::from_millis(60);
+
 /// Size of a log segment of a member in bytes: some hundred thousand records.
 pub const MEMBER_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 

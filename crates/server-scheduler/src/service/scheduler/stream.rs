@@ -13,10 +13,11 @@ use kiva_proto::pdpb::{
     RegionHeartbeatRequest, RegionHeartbeatResponse, Timestamp as WireTimestamp, TsoRequest,
     TsoResponse,
 };
-use kiva_scheduler::limits::TIMESTAMPS_MAX;
+use kiva_scheduler::limits::{LEADERSHIP_TRANSFER_MAX, TIMESTAMPS_MAX};
 use kiva_scheduler::{Error, Instruction, RequestError, wire};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::runtime::Shutdown;
+use tokio::time::timeout;
 use tonic::codegen::BoxStream;
 use tonic::{Status, Streaming};
 
@@ -95,7 +96,13 @@ async fn answer(
         counts.push(next.count);
         total += next.count;
     }
-    let last = service.scheduler.timestamps(total).await.map_err(ends_stream)?;
+    let allocated = service.scheduler.timestamps(total).await;
+    if matches!(allocated, Err(Error::LeadershipLost(_))) {
+        // The client asks for the leader next. If this member still named itself, a second stream
+        // would fail, and client-go doubles its pause each time.
+        let _ = timeout(LEADERSHIP_TRANSFER_MAX, incoming.shutdown.requested()).await;
+    }
+    let last = allocated.map_err(ends_stream)?;
     for count in counts {
         total -= count;
         respond(count, Timestamp(last.0 - u64::from(total)));
