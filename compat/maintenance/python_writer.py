@@ -37,7 +37,8 @@ def main() -> None:
             write()
         except Exception as error:  # noqa: BLE001 (the wheel raises no other class)
             failure = repr(error)
-        print(round((time.monotonic() - start) * 1000), failure, flush=True)
+        now = time.monotonic()
+        print(round(now * 1000), round((now - start) * 1000), failure, flush=True)
         time.sleep(PAUSE_SECONDS)
 
 

@@ -13,6 +13,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 from zones import (
@@ -51,7 +52,9 @@ def show(subject: str, figure: object, target: object) -> None:
 def show_calls(name: str, calls: Calls) -> int:
     """Prints the figures of a writer, and returns its failed calls."""
     show(f"{name}: failed calls", f"{len(calls.failures)}/{len(calls.durations_ms)}", 0)
-    show(f"{name}: longest call, ms", max(calls.durations_ms), ELECTION_TIMEOUT_MS)
+    pause_ms = max(later - earlier for earlier, later in pairwise(sorted(calls.writes_ms)))
+    show(f"{name}: longest pause of writes, ms", pause_ms, ELECTION_TIMEOUT_MS)
+    show(f"{name}: longest call, ms", max(calls.durations_ms), "-")
     for failure in sorted(set(calls.failures)):
         print("   ", failure)
     return len(calls.failures)
@@ -111,6 +114,20 @@ def undrained_restarts(zones: Zones) -> bool:
         zones.start(f"store-{host}")
         zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:20180"))
     return sum(show_calls(name, zones.calls(name)) for name in ["go-txn", "python-kiva"]) == 0
+
+
+def scheduler_restarts(zones: Zones) -> bool:
+    """The scheduler's leader stops twelve times, while transactions hold locks."""
+    zones.start_cluster("bcdz")
+    zones.start("go-txn", *WRITERS["go-txn"], MEMBERS)
+    first = len(zones.calls("go-txn").durations_ms)
+    for _ in range(12):
+        zones.wait_for("the check", lambda: ctl("upgrade", "check"))
+        host = next(it["name"] for it in ctl("status")[0]["members"] if it["state"] == "leader")
+        zones.stop(f"member-{host}")
+        zones.start(f"member-{host}")
+        zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:2379"))
+    return show_calls("go-txn", zones.calls("go-txn", first)) == 0
 
 
 def flapping_zone(zones: Zones) -> bool:
@@ -213,6 +230,7 @@ def main() -> None:
     scenarios = [
         rolling_restart,
         undrained_restarts,
+        scheduler_restarts,
         flapping_zone,
         etcd_restarts,
         preferred_store,

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import subprocess
 import urllib.request
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ class Calls:
 
     durations_ms: list[int]
     failures: list[str]
+    # Times at which the other calls have ended.
+    writes_ms: list[int]
 
 
 def shell(line: str) -> None:
@@ -118,6 +121,10 @@ class Zones(Processes):
         """Waits for some further calls of a writer, and returns all from this one on."""
         known = len(self.lines(writer))
         self.wait_for(f"calls of {writer}", lambda: len(self.lines(writer)) > known + 20)
-        lines = [line.partition(" ") for line in self.lines(writer)]
-        calls = [(int(ms), failure) for ms, _, failure in lines if ms.isdigit()][first:]
-        return Calls([ms for ms, _ in calls], [failure for _, failure in calls if failure])
+        matches = (re.fullmatch(r"(\d+) (\d+) (.*)", line) for line in self.lines(writer))
+        calls = [match.groups() for match in matches if match][first:]
+        return Calls(
+            [int(duration) for _, duration, _ in calls],
+            [failure for _, _, failure in calls if failure],
+            [int(end) for end, _, failure in calls if not failure],
+        )

@@ -1,5 +1,5 @@
-// Writer for the tests of maintenance. It prints a line for each call: its milliseconds, and its
-// error if it has failed.
+// Writer for the tests of maintenance. It prints a line for each call: its end and its duration in
+// milliseconds, and its error if it has failed.
 //
 // Usage: writer raw|txn|etcd ADDRESS,…
 package main
@@ -71,7 +71,7 @@ func main() {
 					failure = fmt.Sprintf("%q", err)
 				}
 				cancel()
-				fmt.Println(time.Since(start).Milliseconds(), failure)
+				fmt.Println(time.Now().UnixMilli(), time.Since(start).Milliseconds(), failure)
 				// A call is nearly always in flight when a member stops.
 				if kind != "etcd" {
 					time.Sleep(pause)
