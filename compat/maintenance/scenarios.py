@@ -13,7 +13,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from zones import (
@@ -43,6 +43,8 @@ GO_WORKERS = 4
 ELECTION_TIMEOUT_MS = 500
 # A longer call counts as a time without writes.
 PAUSE_MS_MIN = 250
+# By then client-go dials a store only every three seconds.
+LONG_DOWNTIME_SECONDS = 11
 
 
 def show(subject: str, figure: object, target: object) -> None:
@@ -108,9 +110,10 @@ def undrained_restarts(zones: Zones) -> bool:
     zones.start_cluster("bcdz")
     zones.start("go-txn", *WRITERS["go-txn"], MEMBERS)
     zones.start("python-kiva", *WRITERS["python-kiva"], MEMBERS.replace(":2379", ":20160"))
-    for host in HOSTS * 2:
+    for downtime, host in product([LONG_DOWNTIME_SECONDS, 0], HOSTS):
         zones.wait_for("the check", lambda: ctl("upgrade", "check"))
         zones.stop(f"store-{host}")
+        time.sleep(downtime)
         zones.start(f"store-{host}")
         zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:20180"))
     return sum(show_calls(name, zones.calls(name)) for name in ["go-txn", "python-kiva"]) == 0

@@ -135,7 +135,7 @@ pub(super) const STEPS: &[CiStep] = &[
     full("helm", Background, 15, |ci| ci.compat("helm")),
     full("release-packages", Foreground, 2, |ci| ci.check("packaging/check")),
     full("migration", Foreground, 16, |ci| ci.compat("migration --check-pause")),
-    full("maintenance", Foreground, 8, |ci| ci.compat("maintenance")),
+    full("maintenance", Foreground, 10, |ci| ci.compat("maintenance")),
     full("all-upgrades", Foreground, 35, |ci| {
         all(RELEASES, |commit| ci.script(&format!("compat/upgrade {commit}")))
     }),
