@@ -17,17 +17,18 @@ use axum::http::{Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
 use futures_util::future::BoxFuture;
-use kiva_base::IgnorePoison;
+use kiva_base::{Clock, IgnorePoison};
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_scheduler::LeadershipLost;
 use kiva_server_rpc::access::{FORWARDED, mark_forwarded};
+use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::grpc::{is_client_streaming, is_grpc};
 use kiva_server_rpc::http;
 use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::PortService;
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
@@ -124,7 +125,7 @@ impl LeaderProxy {
                 Err(error) => return unavailable_response(is_grpc, &error.to_string()),
             }
         };
-        let arrived = Instant::now();
+        let arrived = SystemClock.now();
         let mut give_up = pin!(sleep(LEADER_WAIT_MAX));
         let mut reason: Arc<str> = LeadershipLost.to_string().into();
         loop {
@@ -149,7 +150,7 @@ impl LeaderProxy {
                         }
                     }
                 }
-                LeaderRoute::Remote(_) if arrived.elapsed() < MISDIRECTED_WAIT => {}
+                LeaderRoute::Remote(_) if SystemClock.now() - arrived < MISDIRECTED_WAIT => {}
                 LeaderRoute::Remote(_) => {
                     let refusal = unavailable_response(is_grpc, &LeadershipLost.to_string());
                     return ([(MISDIRECTED, "1")], refusal).into_response();
