@@ -6,15 +6,15 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{
-    ClusterVersion, EncodedKey, Epoch, Feature, Key, KeyRange, LockInfo, Moment, RegionError,
-    RegionId, Timestamp,
+    ClusterVersion, EncodedKey, Epoch, Feature, Key, KeyError, KeyRange, LockInfo, Moment,
+    RegionError, RegionId, Timestamp,
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::proposal::Guard;
 use kiva_raftstore::router::RequestContext;
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::validate::NewerWrite;
-use kiva_txn::{Outcome, ReadRules, StoredTs};
+use kiva_txn::{BatchGet, Outcome, PessimisticLock, ReadRules, StoredTs};
 
 use crate::admission::AdmissionClass;
 use crate::concurrency_manager::ConcurrencyManager;
@@ -88,7 +88,7 @@ pub struct RegionView<'a> {
     pub cluster_version: ClusterVersion,
     /// Unix time in seconds, for TTLs.
     pub now_s: u64,
-    /// Exclusive lower bound of a [calculated](WriteCommand::calculates_commit_ts) commit
+    /// Exclusive lower bound of a [calculated](WriteCommand::calculated_commit) commit
     /// timestamp. Zero for other commands.
     pub max_ts: Timestamp,
     /// Timestamp below which versions may be missing because of garbage collection.
@@ -275,9 +275,9 @@ pub trait WriteCommand: Command {
         false
     }
 
-    /// Returns the class for admission control.
-    fn class(&self) -> AdmissionClass {
-        AdmissionClass::Write
+    /// Returns the class for admission control; `None` for a step of admitted commands.
+    fn class(&self) -> Option<AdmissionClass> {
+        Some(AdmissionClass::Write)
     }
 
     /// Returns the bytes of the written keys and values.
@@ -296,31 +296,19 @@ pub trait WriteCommand: Command {
         false
     }
 
-    /// Returns the start timestamp if [`WriteCommand::decide`] calculates the commit timestamp of
-    /// the transaction.
-    fn calculates_commit_ts(&self) -> Option<Timestamp> {
+    /// Describes a command that queues for the locks of other transactions.
+    fn lock_request(&self) -> Option<LockRequest<'_, Self::Reply>> {
         None
     }
 
-    /// Returns true if such a command validates reads as of `commit_ts`, and its client cannot tell
-    /// that the scheduler has got that far.
-    fn validates_ahead_of_client(&self, _commit_ts: Timestamp) -> bool {
-        false
-    }
-
-    /// Returns the ranges that such a command has read, and that must be unchanged at its commit.
-    fn reads(&self) -> &[KeyRange] {
-        &[]
+    /// Describes a commit whose timestamp [`WriteCommand::decide`] calculates.
+    fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
+        None
     }
 
     /// Returns the outcome of a command whose reads have changed, given that of its decision.
     fn refuse_changed(&self, _: NewerWrite, decided: Outcome<Self::Reply>) -> Outcome<Self::Reply> {
         decided
-    }
-
-    /// Returns true if the client of such a command can go on with a two-phase commit.
-    fn accepts_fallback(&self) -> bool {
-        true
     }
 
     /// Makes such a command lock its keys for a two-phase commit instead.
@@ -339,6 +327,48 @@ pub trait WriteCommand: Command {
 
     /// Returns the batch to write, and the reply to send once it is applied.
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error>;
+}
+
+/// Commit whose timestamp the store calculates.
+#[derive(Default)]
+pub struct CalculatedCommit<'a> {
+    /// Ranges that the transaction has read, and that must be unchanged at its commit.
+    pub reads: &'a [KeyRange],
+    /// Last timestamp that its client has received. The scheduler has to confirm a validation
+    /// beyond it.
+    pub received_ts: Timestamp,
+    /// True if its client can go on with a two-phase commit.
+    pub accepts_fallback: bool,
+}
+
+/// Request that queues for locks, with the way to read and make its refusals.
+pub struct LockRequest<'a, Reply> {
+    /// `None` if it only waits, and takes no lock.
+    pub(crate) lock: Option<&'a PessimisticLock>,
+    pub(crate) refusal_of: fn(&Reply) -> Option<&KeyError>,
+    pub(crate) refuse: fn(KeyError) -> Reply,
+}
+
+impl<'a, T> LockRequest<'a, Result<T, KeyError>> {
+    pub(crate) fn new(lock: Option<&'a PessimisticLock>) -> Self {
+        Self { lock, refusal_of: |reply| reply.as_ref().err(), refuse: Err }
+    }
+}
+
+impl<Reply> LockRequest<'_, Reply> {
+    /// Returns the keys that it locks.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.lock.iter().flat_map(|it| &it.keys).map(|(key, _)| key)
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.lock.is_some_and(|it| it.is_shared)
+    }
+
+    /// Returns a read of the values in its reply.
+    pub(crate) fn values(&self) -> BatchGet {
+        BatchGet { keys: self.keys().cloned().collect(), version: Timestamp::MAX }
+    }
 }
 
 /// Write command that is too large for one log entry.

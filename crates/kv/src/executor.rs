@@ -1,15 +1,14 @@
 //! Executor: the request path of a store.
 //!
 //! Reads: check access, raise max-ts, wait for in-flight commits below the read timestamp, take a
-//! snapshot, execute. Stale reads skip the middle steps. Writes: check access, acquire latches,
-//! take a snapshot, decide, propose; a write with a calculated commit timestamp is registered as
-//! in-flight before the decision. The properties of each command are in its own file, and
-//! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
-//! for the metrics and the slow query log.
+//! snapshot, execute. Stale reads skip the middle steps. Writes take the loop in `write.rs`. The
+//! properties of each command are in its own file, and replication is behind [`Router`]. Admission
+//! control comes first, and a timer records the stages for the metrics and the slow query log.
 
 mod access;
 mod admission;
 mod atomic;
+mod calculated_commit;
 mod catch_up;
 mod commit_wait;
 mod delete_range;
@@ -22,9 +21,11 @@ mod quiet_ranges;
 mod raw_snapshot;
 mod reserve;
 mod serializable;
+mod wait;
+mod write;
 
 use std::collections::BTreeSet;
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -34,42 +35,36 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::TryFutureExt;
-use futures_util::future::{BoxFuture, Either, select};
-use kiva_base::api_version::{ApiVersion, KeyMode};
+use futures_util::future::{Either, select};
+use kiva_base::api_version::ApiVersion;
 use kiva_base::error::WaitFor;
 use kiva_base::{
     Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Region, RegionError, RegionId,
     Timestamp, codec, error,
 };
-use kiva_engine::{WriteBatch, without_disk_reads};
+use kiva_engine::without_disk_reads;
 use kiva_raftstore::load::Access;
-use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::{ReadView, Replica, Router};
 use kiva_txn::flaw::{self, TxnFlaw};
-use kiva_txn::limits::PAIR_MEMORY;
-use kiva_txn::{Isolation, Outcome, ReadRules};
+use kiva_txn::{Isolation, ReadRules};
 
 use crate::admission::Admission;
 use crate::async_commit::InFlightFilter;
-use crate::command::{
-    Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
-};
+use crate::command::{Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView};
 use crate::concurrency_manager::ConcurrencyManager;
 #[cfg(feature = "sql")]
 use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
 use crate::flashback;
 use crate::future_ts::{FutureTsCheck, TimestampSource};
-use crate::latch::{LatchGuard, LatchScope, Latches};
-use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX, FLOW_CONTROL_WAIT_MAX};
+use crate::latch::Latches;
+use crate::limits::COMMIT_WAIT_MAX;
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
 use crate::range_journal::RangeJournalPort;
-use crate::raw::layout::LegacyRawRelocation;
 use crate::reservations::Reservations;
-use crate::slow_query_log::{CommandTimer, SlowQuery, SlowQueryLog};
-use serializable::Validation;
+use crate::slow_query_log::{SlowQuery, SlowQueryLog};
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -152,16 +147,6 @@ pub struct ExecutorStats {
     pub write_limit: Option<u64>,
     /// Sum of the delays by flow control since the start.
     pub write_delay: Duration,
-}
-
-/// Write command with its decision.
-type Decided<C> = (C, Result<Outcome<<C as Command>::Reply>, Error>);
-
-/// Snapshot for a write command, with the latches that protect it until the batch is applied.
-struct LatchedView {
-    replica: Replica,
-    view: ReadView,
-    latches: LatchGuard,
 }
 
 impl Executor {
@@ -422,244 +407,9 @@ impl Executor {
         let view = pool_read::PoolView { view, past_ts, rules: rules.clone() };
         Box::pin(self.read_blocking(ctx, &replica, view, command, admitted, &mut timer)).await
     }
-
-    /// Executes a write command. Returns when the write is durable and applied. Dropping the future
-    /// does not cancel a proposed write.
-    pub fn write<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        command: C,
-    ) -> impl Future<Output = Result<C::Reply, Error>> {
-        let on_error = self.error_handler(ctx, command.kind());
-        self.execute_write(ctx, command).map_err(on_error)
-    }
-
-    async fn execute_write<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        mut command: C,
-    ) -> Result<C::Reply, Error> {
-        if command.waits_for_claims() && !self.shared.reservations.is_empty() {
-            Box::pin(self.shared.wait_for_claims(ctx, &mut command)).await?;
-        }
-        let _admitted = self.shared.admit(ctx, command.class(), command.size()).await?;
-        let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
-        if let Some(delay) = self.shared.throttle(ctx, command.size())? {
-            delay.await;
-        }
-        if let Some(start_ts) = command.calculates_commit_ts() {
-            let written = self.write_with_calculated_ts(ctx, command, start_ts, &mut timer);
-            return Box::pin(written).await;
-        }
-        let LatchedView { replica, view, latches } =
-            self.shared.latch_and_view(ctx, &command, &mut timer).await?;
-        let outcome;
-        (command, outcome) = match self.try_decide(ctx, &command, &view, Timestamp::ZERO) {
-            Some(outcome) => (command, outcome),
-            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?,
-        };
-        let Outcome { batch, reply } = outcome?;
-        C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
-        timer.enter_stage(CommandStage::Replication);
-        let commit_ts = C::acknowledged_ts(&reply);
-        // A repetition writes nothing, and a refusal would deny the commit that it has found.
-        if !batch.is_empty() {
-            self.shared.check_commit_wait(ctx, commit_ts).await?;
-        }
-        let replication = match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
-            Some(mut guard) => {
-                if !flaw::has(TxnFlaw::ImportNotedByCaller)
-                    && let Some(effect) = command.until_applied(&self.shared.concurrency)
-                {
-                    guard = Box::new((effect, guard));
-                }
-                Either::Left(replica.propose(view.term, batch, guard))
-            }
-            None => Either::Right(ready(Ok(()))),
-        };
-        self.shared.with_commit_wait(ctx, commit_ts, replication).await?;
-        if flaw::has(TxnFlaw::ImportNotedByCaller) {
-            drop(command.until_applied(&self.shared.concurrency));
-        }
-        Ok(reply)
-    }
-
-    /// Executes a write whose commit timestamp is calculated here ([`crate::async_commit`]).
-    async fn write_with_calculated_ts<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        mut command: C,
-        start_ts: Timestamp,
-        timer: &mut CommandTimer<'_>,
-    ) -> Result<C::Reply, Error> {
-        let manager = &self.shared.concurrency;
-        let until = self.shared.wait_deadline(ctx, COMMIT_WAIT_MAX);
-        let mut has_met_rival = false;
-        loop {
-            let latched = self.shared.latch_and_view(ctx, &command, timer).await?;
-            let LatchedView { replica, view, latches } = latched;
-            let is_synced = manager.is_max_ts_synced(view.region.id, view.term);
-            if !is_synced && !flaw::has(TxnFlaw::CommitTsBeforeMaxTsSync) {
-                let synced = manager.max_ts_synced(view.region.id, view.term);
-                drop((view, latches));
-                timer.enter_stage(CommandStage::View);
-                self.shared
-                    .wait_for(ctx, synced, until, "the timestamp sync after the election")
-                    .await?;
-                continue;
-            }
-            let validate = |reads: &[KeyRange]| self.shared.validate(reads, &view, start_ts);
-            // A command that registers makes its rivals wait, so among rivals it looks first.
-            let known = has_met_rival.then(|| validate(command.reads()));
-            let known =
-                known.filter(|it| matches!(it, Validation::Changed(_) | Validation::Wait(_)));
-            let keys = command.latches(self.api()).into_vec();
-            let keys = if known.is_some() { Vec::new() } else { keys };
-            let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
-            let min_commit_ts = registration.min_commit_ts();
-            if known.is_none()
-                && let Some(ts) = self.shared.unconfirmed_ts(&mut command, min_commit_ts).await
-            {
-                if !command.accepts_fallback() {
-                    drop((registration, view, latches));
-                    timer.enter_stage(CommandStage::View);
-                    Box::pin(self.shared.wait_for_scheduler(ts)).await?;
-                    continue;
-                }
-                command.fall_back_to_two_phases();
-            }
-            let newer_write = match known.unwrap_or_else(|| validate(command.reads())) {
-                Validation::Unchanged => None,
-                Validation::Wait(applied) => {
-                    drop((registration, view, latches));
-                    has_met_rival = true;
-                    timer.enter_stage(CommandStage::View);
-                    let what = "an in-flight write of the keys that were read";
-                    self.shared.wait_for(ctx, applied, until, what).await?;
-                    continue;
-                }
-                Validation::Changed(write) => {
-                    command.fall_back_to_two_phases();
-                    Some(write)
-                }
-                Validation::Uncertain => {
-                    command.fall_back_to_two_phases();
-                    None
-                }
-            };
-            let max_ts = min_commit_ts.prev();
-            let outcome;
-            (command, outcome) = match self.try_decide(ctx, &command, &view, max_ts) {
-                Some(outcome) => (command, outcome),
-                None => self.decide_blocking(ctx, command, &view, max_ts).await?,
-            };
-            let Outcome { batch, reply } = match newer_write {
-                Some(write) => command.refuse_changed(write, outcome?),
-                None => outcome?,
-            };
-            C::visit_locks(&reply, &mut |lock| manager.on_lock_met(lock));
-            self.shared.check_batch(&view, &batch)?;
-            let commit_ts = C::acknowledged_ts(&reply);
-            if batch.is_empty() {
-                drop((registration, latches));
-                self.shared.with_commit_wait(ctx, commit_ts, ready(Ok(()))).await?;
-                return Ok(reply);
-            }
-            self.shared.check_commit_wait(ctx, commit_ts).await?;
-            self.shared.proposed.fetch_add(1, Ordering::Relaxed);
-            let replacement = manager.begin_replacement(view.region.id, &batch);
-            let guard = Box::new((registration, replacement, latches));
-            timer.enter_stage(CommandStage::Replication);
-            let replication = replica.propose_async_commit(view.term, batch, guard, min_commit_ts);
-            let proposed = self.shared.with_commit_wait(ctx, commit_ts, replication).await;
-            let Err(ProposalError::CommitTsTooSmall { read_ts }) = proposed else {
-                proposed?;
-                return Ok(reply);
-            };
-            manager.max_ts().raise(read_ts);
-        }
-    }
-
-    /// Runs the decision of a write on this thread; `None` if it is long or needs the disk.
-    fn try_decide<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        command: &C,
-        view: &ReadView,
-        max_ts: Timestamp,
-    ) -> Option<Result<Outcome<C::Reply>, Error>> {
-        let view = RegionView { max_ts, ..self.shared.region_view(view, &ctx.rules) };
-        if command.is_long() { None } else { without_disk_reads(|| decide(command, view)) }
-    }
-
-    /// Runs the decision of a write on the pool, and returns the command with it.
-    fn decide_blocking<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        command: C,
-        view: &ReadView,
-        max_ts: Timestamp,
-    ) -> BoxFuture<'_, Result<Decided<C>, Error>> {
-        let shared = self.shared.clone();
-        let view = view.clone();
-        let rules = ctx.rules.clone();
-        let deciding = self.run_blocking(move || {
-            let view = RegionView { max_ts, ..shared.region_view(&view, &rules) };
-            let outcome = decide(&command, view);
-            (command, outcome)
-        });
-        Box::pin(deciding.err_into())
-    }
 }
 
 impl Shared {
-    /// Returns the delay of a write by flow control. Commits, rollbacks and deletes have no size.
-    fn throttle(
-        &self,
-        ctx: &CommandContext,
-        size: usize,
-    ) -> Result<Option<BoxFuture<'static, ()>>, RegionError> {
-        if size == 0 {
-            return Ok(None);
-        }
-        let now = self.clock.now();
-        let pressure = self.router.engine().write_pressure();
-        let until = ctx.deadline.into_iter().fold(now + FLOW_CONTROL_WAIT_MAX, Ord::min);
-        let delay = self.flow_control.admit(size + PAIR_MEMORY, pressure, now, until)?;
-        Ok((!delay.is_zero()).then(|| self.clock.sleep(delay)))
-    }
-
-    /// Acquires the latches of a write command, and then takes the snapshot.
-    async fn latch_and_view<C: WriteCommand>(
-        &self,
-        ctx: &CommandContext,
-        command: &C,
-        timer: &mut CommandTimer<'_>,
-    ) -> Result<LatchedView, Error> {
-        let replica = self.check_access(ctx, Access::Write, false, command)?;
-        if !command.frees_space() {
-            self.router.check_disk_space()?;
-        }
-        let mut stored = command.stored_ts();
-        // Calculated commit timestamps lie above max-ts.
-        stored.largest = stored.largest.max(command.max_ts().unwrap_or_default());
-        self.concurrency.future_ts().check_stored(stored).await?;
-        let keys = command.latches(self.api);
-        timer.enter_stage(CommandStage::Latches);
-        let latches =
-            self.with_deadline(ctx, self.latches.acquire(LatchScope::Keys(&keys))).await?;
-        if let Some(ts) = command.max_ts() {
-            self.concurrency.max_ts().raise(ts);
-        }
-        timer.enter_stage(CommandStage::View);
-        let locks = self.concurrency.memory_locks(replica.region().id, &keys);
-        let mut view = self.with_deadline(ctx, replica.read_view()).await??;
-        view.snapshot = overlay::overlay_locks(view.snapshot, locks);
-        self.check_deadline(ctx)?;
-        timer.enter_stage(CommandStage::Execute);
-        Ok(LatchedView { replica, view, latches })
-    }
-
     /// Waits for in-flight writes that are visible to a read at `read_ts`.
     async fn wait_for_in_flight<C: ReadCommand>(
         &self,
@@ -784,46 +534,6 @@ impl Shared {
             leader: Some((&self.concurrency, view.region.id)),
         }
     }
-
-    /// Prepares a batch for its proposal, and returns the guard that is held until it is applied.
-    /// Returns `None` if no log entry is needed, because the batch is empty or was applied to
-    /// in-memory locks.
-    fn prepare_proposal(
-        &self,
-        ctx: &CommandContext,
-        view: &ReadView,
-        batch: &WriteBatch,
-        latches: LatchGuard,
-    ) -> Result<Option<Guard>, Error> {
-        if batch.is_empty() {
-            return Ok(None);
-        }
-        self.check_batch(view, batch)?;
-        if !self.replicates_locks(ctx, view) && self.concurrency.apply_in_memory(view, batch)? {
-            return Ok(None);
-        }
-        self.proposed.fetch_add(1, Ordering::Relaxed);
-        let replacement = self.concurrency.begin_replacement(view.region.id, batch);
-        Ok(Some(Box::new((replacement, latches))))
-    }
-
-    /// Returns true if a pessimistic lock must survive the crash of its leader. A region with one
-    /// replica has no failover that it could survive.
-    fn replicates_locks(&self, ctx: &CommandContext, view: &ReadView) -> bool {
-        self.replicates_pessimistic_locks
-            || self.replicates_sql_locks && ctx.is_sql && view.region.peers.len() > 1
-    }
-
-    fn check_batch(&self, view: &ReadView, batch: &WriteBatch) -> Result<(), Error> {
-        if batch.size() > ENTRY_SIZE_MAX {
-            return Err(RegionError::EntryTooLarge {
-                region: view.region.id,
-                size: batch.size() as u64,
-                limit: ENTRY_SIZE_MAX as u64,
-            })?;
-        }
-        Ok(batch.check().map_err(Failure::from)?)
-    }
 }
 
 /// Executes a read, and fails if its response is too large.
@@ -835,18 +545,6 @@ fn read_within_limit<C: ReadCommand>(
     let stats = C::stats(&reply);
     view.check_response_size(stats)?;
     Ok((reply, stats))
-}
-
-/// Runs the decision of a write command. For transactions in API version 1, raw data at their
-/// stored keys is moved away first.
-fn decide<C: WriteCommand>(command: &C, view: RegionView<'_>) -> Result<Outcome<C::Reply>, Error> {
-    if C::MODE == KeyMode::Raw || view.api != ApiVersion::V1 {
-        return command.decide(&view);
-    }
-    let relocation = LegacyRawRelocation::new(view.snapshot);
-    let mut outcome = command.decide(&RegionView { snapshot: &relocation, ..view })?;
-    relocation.add_relocation(&mut outcome.batch, view.cluster_version)?;
-    Ok(outcome)
 }
 
 /// Returns true if the region has all encoded keys of a range. If the region ends at a raw key,

@@ -22,8 +22,8 @@ use kiva_txn::{
 
 use crate::admission::AdmissionClass;
 use crate::command::{
-    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, PairVisitor, ReadCommand, ReadStats,
-    RegionView, WriteCommand,
+    CalculatedCommit, Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, LockRequest,
+    PairVisitor, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
 use crate::empty_ranges;
 use crate::error::{Error, Refusal};
@@ -80,8 +80,7 @@ macro_rules! command {
     };
 }
 
-// All of these end a transaction or check its status, except pessimistic locks, which the executor
-// runs separately.
+// All of these end a transaction or check its status.
 macro_rules! write_command {
     ($command:ty, rolls_back: $decide:path) => {
         write_command!($command, |view, this| {
@@ -102,8 +101,8 @@ macro_rules! write_command {
                 self.keys().into()
             }
 
-            fn class(&self) -> AdmissionClass {
-                AdmissionClass::TxnControl
+            fn class(&self) -> Option<AdmissionClass> {
+                Some(AdmissionClass::TxnControl)
             }
 
             fn frees_space(&self) -> bool {
@@ -168,12 +167,6 @@ write_command!(CheckSecondaries, rolls_back: kiva_txn::check_secondaries);
 write_command!(Heartbeat, kiva_txn::heartbeat);
 write_command!(Cleanup, rolls_back: kiva_txn::cleanup);
 write_command!(StampLocks, kiva_txn::stamp_locks);
-
-// Accepted on a full disk, because a delete may need the lock first.
-write_command!(PessimisticLock, |view, this| match check_start_ts(this.start_ts, view) {
-    Ok(()) => kiva_txn::pessimistic_lock(view.snapshot, this, view.response_size_max)?,
-    Err(error) => Outcome::refused(error),
-});
 write_command!(Commit, |view, this| {
     let outcome = kiva_txn::commit_for_version(view.snapshot, this, view.cluster_version)?;
     match (&outcome.reply, check_start_ts(this.start_ts, view)) {
@@ -182,6 +175,32 @@ write_command!(Commit, |view, this| {
         _ => outcome,
     }
 }, acknowledges: |reply: &Self::Reply| reply.as_ref().copied().unwrap_or_default());
+
+impl WriteCommand for PessimisticLock {
+    fn latches(&self, _api: ApiVersion) -> LatchKeys {
+        self.keys().into()
+    }
+
+    /// A delete may need the lock first.
+    fn frees_space(&self) -> bool {
+        true
+    }
+
+    fn waits_for_claims(&self) -> bool {
+        true
+    }
+
+    fn lock_request(&self) -> Option<LockRequest<'_, Self::Reply>> {
+        Some(LockRequest::new(Some(self)))
+    }
+
+    fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
+        Ok(match check_start_ts(self.start_ts, view) {
+            Ok(()) => kiva_txn::pessimistic_lock(view.snapshot, self, view.response_size_max)?,
+            Err(error) => Outcome::refused(error),
+        })
+    }
+}
 
 /// Rejects a transaction that started so early that conflicting records may be missing. This
 /// includes the GC watermark itself, where its rollback record may have been.
@@ -272,12 +291,10 @@ impl WriteCommand for Prewrite {
         true
     }
 
-    fn calculates_commit_ts(&self) -> Option<Timestamp> {
-        self.mode.calculates_commit_ts().then_some(self.start_ts)
-    }
-
-    fn accepts_fallback(&self) -> bool {
-        Prewrite::accepts_fallback(self)
+    fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
+        let accepts_fallback = self.accepts_fallback();
+        let commit = CalculatedCommit { accepts_fallback, ..CalculatedCommit::default() };
+        self.mode.calculates_commit_ts().then_some(commit)
     }
 
     fn fall_back_to_two_phases(&mut self) {

@@ -20,6 +20,17 @@ use crate::proposal_quota::QuotaPermit;
 /// locks. Dropped when the proposal is applied, or can never be.
 pub type Guard = Box<dyn Send>;
 
+/// Options of a proposal.
+#[derive(Clone, Copy, Default)]
+pub struct ProposalOptions {
+    /// Calculated commit timestamp (async commit, 1PC): no read below it sees the write. That is
+    /// [refused](ProposalError::CommitTsTooSmall) if a follower was read at or above it.
+    pub min_commit_ts: Option<Timestamp>,
+    /// True to answer as soon as the entry is in the leader's log (pipelined locking). The write is
+    /// lost if the leader fails before a majority has it.
+    pub is_pipelined: bool,
+}
+
 /// Failure of a proposal.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposalError {

@@ -30,7 +30,7 @@ use crate::message::{
 };
 use crate::meta::{ApplyState, MetaError, RegionRecord, load_regions};
 use crate::placement::FollowerLag;
-use crate::proposal::{Guard, ProposalError, Waiter, WriteProposal};
+use crate::proposal::{Guard, ProposalError, ProposalOptions, Waiter, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::recovery::{Rebuild, ReplicaState, last_entry};
@@ -582,15 +582,17 @@ impl Replica {
         self.send(term, batch, guard, None, |it| [None, Some(it)])
     }
 
-    /// Like [`Self::propose`], but returns as soon as the entry is in the leader's log (pipelined
-    /// locking). The write is lost if the leader fails before a majority has it.
-    pub fn propose_pipelined(
+    /// Like [`Self::propose`], with options.
+    pub fn propose_with(
         &self,
         term: RaftTerm,
         batch: WriteBatch,
         guard: Guard,
+        options: ProposalOptions,
     ) -> impl Future<Output = Result<(), ProposalError>> + Send {
-        self.send(term, batch, guard, None, |it| [Some(it), None])
+        let ProposalOptions { min_commit_ts, is_pipelined } = options;
+        let waiters = move |it| if is_pipelined { [Some(it), None] } else { [None, Some(it)] };
+        self.send(term, batch, guard, min_commit_ts, waiters)
     }
 
     /// Like [`Self::propose`], and tells `log_waiter` when the entry is in the leader's log. A
@@ -602,19 +604,6 @@ impl Replica {
         log_waiter: Waiter,
     ) -> impl Future<Output = Result<(), ProposalError>> + Send {
         self.send(term, batch, Box::new(()), None, |it| [Some(log_waiter), Some(it)])
-    }
-
-    /// Like [`Self::propose`], for a write with a calculated commit timestamp (async commit, 1PC):
-    /// no read below `min_commit_ts` sees it. Refused with
-    /// [`CommitTsTooSmall`](ProposalError::CommitTsTooSmall) if a follower was read at or above it.
-    pub fn propose_async_commit(
-        &self,
-        term: RaftTerm,
-        batch: WriteBatch,
-        guard: Guard,
-        min_commit_ts: Timestamp,
-    ) -> impl Future<Output = Result<(), ProposalError>> + Send {
-        self.send(term, batch, guard, Some(min_commit_ts), |it| [None, Some(it)])
     }
 
     /// Proposes a write. `waiters` makes the caller the waiter for the log, or for the outcome.

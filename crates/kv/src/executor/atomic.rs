@@ -28,7 +28,8 @@ use kiva_txn::{CommitBounds, Outcome, StoredTs};
 use super::Executor;
 use crate::admission::AdmissionClass;
 use crate::command::{
-    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, RegionView, WriteCommand,
+    CalculatedCommit, Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, RegionView,
+    WriteCommand,
 };
 use crate::error::{Error, Refusal};
 use crate::latch::{LatchScope, Latches};
@@ -36,7 +37,7 @@ use crate::limits::{
     ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, LOCK_WAIT_MAX,
     SHORT_BATCH_MAX, check_value,
 };
-use crate::metrics::{CommandKind, CommandStage};
+use crate::metrics::CommandKind;
 use crate::txn::lock_of;
 
 type CommitReply = Result<KeyResult<Timestamp>, Error>;
@@ -139,10 +140,8 @@ impl Executor {
         // The deadline of one caller must not fail the others, and each does its own commit wait.
         let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
         let batch = AtomicBatch { requests, may_commit: true };
-        let mut timer = self.shared.slow_log.time(&ctx, &batch, CommandStage::Latches);
-        let oldest = batch.start_ts();
         // A caller may have disconnected, so sending may fail.
-        match self.write_with_calculated_ts(&ctx, batch, oldest, &mut timer).await {
+        match self.execute_write(&ctx, batch, None).await {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
                     let _ = caller.send(Ok(reply));
@@ -295,6 +294,14 @@ impl WriteCommand for AtomicBatch {
             it.min_commit_ts.physical_ms() > it.start_ts.physical_ms() + ATOMIC_SHORT_AGE_MS
         };
         self.requests.len() > SHORT_BATCH_MAX || self.requests.iter().any(is_old)
+    }
+
+    fn class(&self) -> Option<AdmissionClass> {
+        None
+    }
+
+    fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
+        Some(CalculatedCommit { accepts_fallback: true, ..CalculatedCommit::default() })
     }
 
     fn fall_back_to_two_phases(&mut self) {

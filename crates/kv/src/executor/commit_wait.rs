@@ -7,7 +7,7 @@ use kiva_raftstore::proposal::ProposalError;
 use kiva_txn::flaw::{self, TxnFlaw};
 
 use super::Shared;
-use crate::command::{CommandContext, WriteCommand};
+use crate::command::CommandContext;
 use crate::error::Error;
 use crate::limits::{FUTURE_TS_WAIT_MAX, WRITTEN_COMMIT_WAIT};
 
@@ -47,24 +47,6 @@ impl Shared {
             waited.map_err(|_| ProposalError::Unknown)
         };
         Box::pin(try_join(replication, wait)).await.map(drop)
-    }
-
-    /// Returns the timestamp that the scheduler has to confirm before a command commits at
-    /// `min_commit_ts` or later: one beyond the horizon, or in the future of its validation.
-    pub(super) async fn unconfirmed_ts(
-        &self,
-        command: &mut impl WriteCommand,
-        min_commit_ts: Timestamp,
-    ) -> Option<Timestamp> {
-        let future_ts = self.concurrency.future_ts();
-        let largest = min_commit_ts.prev().max(command.stored_ts().largest);
-        if !future_ts.is_within_horizon(largest) {
-            return Some(largest);
-        }
-        let must_be_past = command.validates_ahead_of_client(min_commit_ts)
-            && !flaw::has(TxnFlaw::ValidationInTheFuture);
-        (must_be_past && !Box::pin(future_ts.confirm_past(min_commit_ts)).await)
-            .then_some(min_commit_ts)
     }
 
     /// Waits until the scheduler has confirmed `ts`. Fails early if it does not answer.

@@ -26,7 +26,7 @@ use kiva_txn::validate::{NewerWrite, ReadCheck, check_reads, records_of};
 use kiva_txn::{Outcome, StoredTs};
 
 use super::{Shared, covers_range};
-use crate::command::{Command, KeyVisitor, LatchKeys, RegionView, WriteCommand};
+use crate::command::{CalculatedCommit, Command, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::metrics::CommandKind;
 
@@ -147,17 +147,9 @@ impl WriteCommand for SerializablePrewrite {
         true
     }
 
-    fn calculates_commit_ts(&self) -> Option<Timestamp> {
-        Some(self.prewrite.start_ts)
-    }
-
-    fn validates_ahead_of_client(&self, commit_ts: Timestamp) -> bool {
-        // The lower bound is the last timestamp that the client has received.
-        !self.reads.is_empty() && commit_ts.prev() > self.prewrite.min_commit_ts
-    }
-
-    fn reads(&self) -> &[KeyRange] {
-        &self.reads
+    fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
+        let received_ts = self.prewrite.min_commit_ts;
+        Some(CalculatedCommit { reads: &self.reads, received_ts, accepts_fallback: true })
     }
 
     fn refuse_changed(

@@ -8,7 +8,7 @@ use kiva_base::{RaftTerm, Region, RegionError, RegionId, Timestamp};
 use kiva_engine::{Cf, WriteBatch};
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
-use kiva_raftstore::proposal::ProposalError;
+use kiva_raftstore::proposal::{ProposalError, ProposalOptions};
 use kiva_testkit::stepped::{TestCluster, full_region, peer, put_batch};
 
 /// Observer with in-memory state, which it returns once.
@@ -100,7 +100,8 @@ fn an_early_write_is_answered_when_the_leader_has_it() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     let replica = cluster.replica(1, "k").unwrap();
-    let write = || replica.propose_pipelined(term, put_batch("k", b"value"), Box::new(()));
+    let options = ProposalOptions { is_pipelined: true, ..ProposalOptions::default() };
+    let write = || replica.propose_with(term, put_batch("k", b"value"), Box::new(()), options);
     cluster.isolate(1);
     assert_eq!(cluster.poll(write()), Some(Ok(())));
     assert_eq!(cluster.stored_value(1, "k"), None);

@@ -1,0 +1,203 @@
+//! Waits of a write between two of its attempts.
+
+use std::pin::pin;
+
+use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use kiva_base::error::Deadlock;
+use kiva_base::{KeyError, LockInfo, Moment, RegionError, RegionId, Timestamp};
+
+use super::Shared;
+use crate::admission::{AdmissionClass, AdmissionPermit};
+use crate::command::{CommandContext, LockRequest, WriteCommand};
+use crate::limits::COMMIT_WAIT_MAX;
+use crate::lock_wait::{LockWaitHandle, LockWaitRequest, OlderWaiter};
+use crate::metrics::CommandStage;
+use crate::slow_query_log::CommandTimer;
+
+/// Reason why an attempt of a write has not ended it.
+pub(super) enum Blocker {
+    /// Lock of another transaction, or a free key that an older one gets first.
+    Lock { lock: Option<Box<LockInfo>>, until: Moment },
+    /// The same, if the wait would never end.
+    Deadlock(Box<Deadlock>),
+    /// In-flight write of keys that the transaction has read.
+    Rival(oneshot::Receiver<()>),
+    /// Sync of max-ts after an election.
+    MaxTsSync(oneshot::Receiver<()>),
+    /// Timestamp that the scheduler has yet to confirm.
+    Scheduler(Timestamp),
+}
+
+/// State of a write that outlasts its attempts.
+pub(super) struct WriteWaiter<'a> {
+    shared: &'a Shared,
+    ctx: &'a CommandContext,
+    permit: Option<AdmissionPermit>,
+    lock_deadline: Option<Moment>,
+    /// End of the waits for rivals and for max-ts, from the first of them on.
+    commit_deadline: Option<Moment>,
+    /// Kept through the next attempt. Dropping it wakes the next waiter, so under a new lock the
+    /// waiters would wake each other without end.
+    place: Option<LockWaitHandle>,
+    has_met_rival: bool,
+}
+
+impl<'a> WriteWaiter<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        ctx: &'a CommandContext,
+        lock_deadline: Option<Moment>,
+    ) -> Self {
+        Self {
+            shared,
+            ctx,
+            permit: None,
+            lock_deadline,
+            commit_deadline: None,
+            place: None,
+            has_met_rival: false,
+        }
+    }
+
+    /// Exchanges the permit of the write for one of this class.
+    pub(super) async fn admit(
+        &mut self,
+        class: Option<AdmissionClass>,
+        bytes: usize,
+    ) -> Result<(), RegionError> {
+        self.permit = None;
+        if let Some(class) = class {
+            self.permit = Some(self.shared.admit(self.ctx, class, bytes).await?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_met_rival(&self) -> bool {
+        self.has_met_rival
+    }
+
+    /// Joins the queue of a key if the command has to wait instead of giving this reply. The caller
+    /// still holds the latches, so the holder of the lock cannot release it unnoticed.
+    pub(super) fn queue_for_lock<C: WriteCommand>(
+        &mut self,
+        command: &C,
+        reply: &C::Reply,
+        region: RegionId,
+    ) -> Option<Blocker> {
+        let request = command.lock_request()?;
+        let refusal = (request.refusal_of)(reply);
+        let now = self.shared.clock.now();
+        let queues = self.shared.concurrency.lock_waits();
+        let deadline = self.lock_deadline.filter(|deadline| now < *deadline);
+        let ahead = deadline.and_then(|_| self.ahead_of(command, &request, refusal, now));
+        let Some((deadline, OlderWaiter { key, holders, until })) = deadline.zip(ahead) else {
+            match (refusal, &self.place) {
+                (None, _) => queues.end_turns(request.keys()),
+                (Some(KeyError::Conflict { .. }), Some(place)) => place.keep_turn(now),
+                _ => {}
+            }
+            return None;
+        };
+        let txn = command.start_ts();
+        let tag = request.lock.map(|it| it.tag.clone()).unwrap_or_default();
+        let is_shared = request.is_shared();
+        let wait = LockWaitRequest { txn, is_shared, tag, region, key, holders, now };
+        match queues.enqueue(self.place.take(), wait) {
+            Ok(place) => self.place = Some(place),
+            Err(deadlock) => return Some(Blocker::Deadlock(Box::new(deadlock))),
+        }
+        let lock = match refusal {
+            Some(KeyError::Locked(lock)) => Some(lock.clone()),
+            _ => None,
+        };
+        Some(Blocker::Lock { lock, until: until.map_or(deadline, |end| end.min(deadline)) })
+    }
+
+    /// Returns a key of the request that other transactions have, or get first.
+    fn ahead_of<C: WriteCommand>(
+        &self,
+        command: &C,
+        request: &LockRequest<'_, C::Reply>,
+        refusal: Option<&KeyError>,
+        now: Moment,
+    ) -> Option<OlderWaiter> {
+        let queues = self.shared.concurrency.lock_waits();
+        let txn = command.start_ts();
+        let kept = || queues.kept_key(txn, request.keys(), now);
+        match refusal {
+            Some(KeyError::Locked(lock)) => {
+                Some(OlderWaiter { key: lock.key.clone(), holders: lock.holders(), until: None })
+            }
+            None | Some(KeyError::Conflict { .. }) if self.place.is_some() => kept(),
+            None => kept().or_else(|| {
+                let stored = || request.keys().map(|key| key.encode()).collect();
+                queues.blocking_waiter(txn, request.is_shared(), stored)
+            }),
+            Some(_) => None,
+        }
+    }
+
+    /// Waits until another attempt makes sense. Returns the reply if the command gives up. It is
+    /// borrowed exclusively, so that its future can be sent to another thread.
+    pub(super) async fn wait<C: WriteCommand>(
+        &mut self,
+        blocker: Blocker,
+        command: &mut C,
+        timer: &mut CommandTimer<'_>,
+    ) -> Result<Option<C::Reply>, RegionError> {
+        let is_lock = matches!(blocker, Blocker::Lock { .. } | Blocker::Deadlock(_));
+        timer.enter_stage(if is_lock { CommandStage::LockWait } else { CommandStage::View });
+        let mut refusal = None;
+        match blocker {
+            Blocker::Lock { lock, until } => {
+                self.admit(command.class().map(|_| AdmissionClass::LockWait), 0).await?;
+                refusal = self.wait_in_queue(lock, until).await;
+                if refusal.is_none() {
+                    self.admit(command.class(), command.size()).await?;
+                }
+            }
+            Blocker::Deadlock(deadlock) => refusal = Some(KeyError::Deadlock(deadlock)),
+            Blocker::Rival(applied) => {
+                self.has_met_rival = true;
+                self.wait_for(applied, "an in-flight write of the keys that were read").await?;
+            }
+            Blocker::MaxTsSync(synced) => {
+                self.wait_for(synced, "the timestamp sync after the election").await?;
+            }
+            Blocker::Scheduler(ts) => self.shared.wait_for_scheduler(ts).await?,
+        }
+        Ok(refusal.zip(command.lock_request()).map(|(error, request)| (request.refuse)(error)))
+    }
+
+    async fn wait_for(
+        &mut self,
+        done: oneshot::Receiver<()>,
+        what: &str,
+    ) -> Result<(), RegionError> {
+        let first = self.shared.wait_deadline(self.ctx, COMMIT_WAIT_MAX);
+        self.shared.wait_for(self.ctx, done, *self.commit_deadline.get_or_insert(first), what).await
+    }
+
+    /// Returns the refusal after a deadlock, or if the lock is still there at the end.
+    async fn wait_in_queue(&self, lock: Option<Box<LockInfo>>, until: Moment) -> Option<KeyError> {
+        let place = self.place.as_ref().expect("the attempt has joined a queue");
+        let clock = &self.shared.clock;
+        let timeout = clock.sleep(until.since(clock.now()));
+        if let Either::Left(_) = select(pin!(place.woken()), timeout).await {
+            return place.take_deadlock().map(|it| KeyError::Deadlock(Box::new(it)));
+        }
+        let mut lock = lock?;
+        // If the lock has changed hands recently, the client need not check the new holder.
+        if let Some(changed_at) = place.holder_changed_at() {
+            let ms = clock.now().since(changed_at).as_millis();
+            // Clients read zero as "unknown".
+            let ago = u64::try_from(ms).unwrap_or(u64::MAX).max(1);
+            lock.ms_since_last_update = ago;
+            for lock in &mut lock.shared {
+                lock.ms_since_last_update = ago;
+            }
+        }
+        Some(KeyError::Locked(lock))
+    }
+}
