@@ -73,6 +73,7 @@
 
 mod atomic;
 mod cleanup;
+mod plan;
 mod prewrite;
 
 use std::convert::Infallible;
@@ -100,12 +101,12 @@ use crate::read_set::ReadSet;
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
 };
-use crate::resolver::Rivalry;
 use crate::rollback::RollbackKeys;
 use crate::rpc::CallError;
 use crate::snapshot::Snapshot;
 use cleanup::CommitSecondaries;
 pub(crate) use cleanup::{Began, lock_ttl_ms, send_heartbeat};
+use plan::{CommitPlan, TxnShape};
 pub(crate) use prewrite::Prewriter;
 
 /// Result of a committed transaction.
@@ -142,7 +143,7 @@ pub(crate) struct Committer<'r> {
 }
 
 /// Keys to commit after the prewrite.
-struct CommitPlan {
+struct PrewrittenKeys {
     primary: Bytes,
     /// Other keys of the primary's batch.
     primary_batch: Vec<Bytes>,
@@ -251,14 +252,14 @@ impl Committer<'_> {
     /// Commits the primary of a transaction whose keys are all locked. The caller commits the
     /// secondaries.
     pub(crate) async fn commit_locked(&self, primary: Bytes) -> Result<Timestamp, CommitError> {
-        let plan = CommitPlan {
+        let prewritten = PrewrittenKeys {
             primary,
             primary_batch: Vec::new(),
             secondaries: Vec::new(),
             calculated_ts: Timestamp::ZERO,
         };
         let mut retry = self.core.retry_state(self.timeout);
-        Ok(self.commit_phase(plan, &mut retry).await?.commit_ts)
+        Ok(self.commit_phase(prewritten, &mut retry).await?.commit_ts)
     }
 
     async fn lock_and_commit(
@@ -271,31 +272,21 @@ impl Committer<'_> {
         let without_locks =
             |failure: ClientRequestError| CommitFailure::without_locks(failure.into());
         let size = mutations.len() as u64;
-        // A key that is only checked has no trace of the transaction afterwards, so it must be
-        // checked before the commit.
-        let has_checks =
-            mutations.iter().any(|mutation| mutation.change == MutationOp::CheckNotExists);
-        let mut modes = if self.stamped.is_empty() { self.modes } else { CommitModes::TWO_PHASES };
-        let rivalry = if self.is_unpushable() {
-            Some(Rivalry::serializable(self.start_ts))
-        } else {
-            self.primary.as_ref().map(|_| Rivalry::pessimistic(self.start_ts))
+        let reads = self.reads.and_then(|reads| reads.wire_ranges(&self.core.txn));
+        retry.one_phase_reads = reads.map(Arc::from);
+        let shape = TxnShape {
+            start_ts: self.start_ts,
+            for_update_ts: self.for_update_ts,
+            modes: self.modes,
+            has_locks: self.primary.is_some(),
+            has_checks: mutations.iter().any(|it| it.change == MutationOp::CheckNotExists),
+            has_stamps: !self.stamped.is_empty(),
+            has_reads: self.reads.is_some(),
+            can_send_reads: retry.one_phase_reads.is_some(),
         };
-        retry.rivalry = rivalry;
-        if let Some(reads) = &self.reads {
-            retry.one_phase_reads = reads.wire_ranges(&self.core.txn).map(Arc::from);
-            modes.one_phase &= retry.one_phase_reads.is_some() && self.for_update_ts.is_zero();
-            modes.async_commit = false;
-        }
         let mut batches = group_by_region(&self.core, &self.core.txn, mutations, retry)
             .await
             .map_err(without_locks)?;
-        // A single request holds no locks while it waits, so it is part of no deadlock.
-        if rivalry.is_none() && batches.len() > 1 {
-            for batch in &mut batches {
-                batch.retry.rivalry = Some(Rivalry::optimistic(self.start_ts));
-            }
-        }
         let keys = |batches: &[RegionBatch<PendingWrite>]| -> Vec<Bytes> {
             let items = batches.iter().flat_map(|batch| &batch.items);
             items
@@ -303,12 +294,11 @@ impl Committer<'_> {
                 .map(|item| item.key.clone())
                 .collect()
         };
-        let mode = if has_checks {
-            CommitMode::TwoPhases
-        } else {
-            modes.choose(batches.len(), || keys(&batches))
-        };
-        let commits_by_prewrite = mode != CommitMode::TwoPhases;
+        let CommitPlan { mode, rivalry, min_commit_ts } =
+            shape.plan(batches.len(), || keys(&batches));
+        for batch in &mut batches {
+            batch.retry.rivalry = rivalry;
+        }
         let prewriter = Prewriter {
             core: &self.core,
             primary: primary.clone(),
@@ -318,24 +308,19 @@ impl Committer<'_> {
             txn_size: size,
             mode,
             rivalry,
-            min_commit_ts: if commits_by_prewrite {
-                self.min_commit_ts(retry).await.map_err(without_locks)?
-            } else if self.is_unpushable() {
-                Timestamp::ZERO
-            } else {
-                // Above everything written to the keys before they were locked. Not zero, so that a
-                // reader can push it instead of waiting.
-                self.start_ts.max(self.for_update_ts).next()
+            min_commit_ts: match min_commit_ts {
+                Some(ts) => ts,
+                None => self.min_commit_ts(retry).await.map_err(without_locks)?,
             },
         };
-        if commits_by_prewrite {
+        if prewriter.may_commit() {
             let primary_batch = keys(&batches);
             let commit = self.commit_by_prewrite(&prewriter, batches, primary_batch, retry);
             return self.with_heartbeats(&prewriter, commit).await.map(Some);
         }
         // The primary is the first mutation, so its batch is the first.
         let (first, rest) = batches.split_at(1);
-        let plan = CommitPlan {
+        let prewritten = PrewrittenKeys {
             primary: primary.clone(),
             primary_batch: keys(first),
             secondaries: keys(rest),
@@ -346,7 +331,7 @@ impl Committer<'_> {
             if is_check_only {
                 return Ok(None);
             }
-            self.commit_phase(plan, retry)
+            self.commit_phase(prewritten, retry)
                 .await
                 .map(Some)
                 .map_err(|error| CommitFailure { error, has_locks: true })
@@ -375,7 +360,7 @@ impl Committer<'_> {
         let BatchAnswers { answers, was_lost } = answered;
         let commit_ts = answers.iter().copied().max().unwrap_or_default();
         if answers.iter().any(|commit_ts| commit_ts.is_zero()) {
-            let plan = CommitPlan {
+            let prewritten = PrewrittenKeys {
                 primary: prewriter.primary.clone(),
                 primary_batch,
                 secondaries: Vec::new(),
@@ -384,7 +369,7 @@ impl Committer<'_> {
             // The region has split since: the original request, with all keys, may have committed
             // the transaction.
             retry.is_lost = was_lost;
-            let committed = self.commit_phase(plan, retry).await;
+            let committed = self.commit_phase(prewritten, retry).await;
             return committed.map_err(|error| CommitFailure { error, has_locks: true });
         }
         let remaining = match prewriter.mode {
@@ -442,12 +427,12 @@ impl Committer<'_> {
     /// secondaries. `retry.is_lost` is set if the transaction may already be committed.
     async fn commit_phase(
         &self,
-        plan: CommitPlan,
+        prewritten: PrewrittenKeys,
         retry: &mut RetryState,
     ) -> Result<Committed, CommitError> {
         let core = &self.core;
         retry.backoff.reset(core.clock.now());
-        let boundary = core.txn.boundary(&plan.primary);
+        let boundary = core.txn.boundary(&prewritten.primary);
         let undetermined = |retry: &RetryState, error: CommitError, last: RetryCause| {
             if !retry.is_lost {
                 return error;
@@ -458,7 +443,7 @@ impl Committer<'_> {
             let last = retry_cause(&failure);
             undetermined(retry, failure.into(), last)
         };
-        let mut commit_ts = match self.fetch_commit_ts(&plan, retry).await {
+        let mut commit_ts = match self.fetch_commit_ts(&prewritten, retry).await {
             Ok(commit_ts) => commit_ts,
             Err(failure) => return Err(stopped(retry, failure)),
         };
@@ -477,19 +462,19 @@ impl Committer<'_> {
                 Err(failure) => return Err(stopped(retry, failure)),
             };
             // The region may have split since the prewrite.
-            let (primary_batch, remaining): (Vec<Bytes>, Vec<Bytes>) = plan
+            let (primary_batch, remaining): (Vec<Bytes>, Vec<Bytes>) = prewritten
                 .primary_batch
                 .iter()
                 .cloned()
                 .partition(|key| route.region.contains(&core.txn.boundary(key)));
             let keys =
-                std::iter::once(plan.primary.clone()).chain(primary_batch).map(Key).collect();
+                std::iter::once(prewritten.primary.clone()).chain(primary_batch).map(Key).collect();
             let command = KvRequest::Commit(Commit { start_ts: self.start_ts, keys, commit_ts });
             let refused = match core.call_once(&route, &core.txn, &command, retry).await {
                 Ok(KvReply::Commit(Ok(committed))) => {
                     // The store returns the timestamp of an earlier 1PC whose answer was lost.
                     let commit_ts = if committed.is_zero() { commit_ts } else { committed };
-                    let others = plan.secondaries.into_iter().chain(remaining).collect();
+                    let others = prewritten.secondaries.into_iter().chain(remaining).collect();
                     return Ok(Committed {
                         commit_ts,
                         secondaries: self.commit_secondaries(commit_ts, others),
@@ -537,10 +522,10 @@ impl Committer<'_> {
     /// Returns a new timestamp at which all locks can commit, unless a reader has pushed them.
     async fn fetch_commit_ts(
         &self,
-        plan: &CommitPlan,
+        prewritten: &PrewrittenKeys,
         retry: &mut RetryState,
     ) -> Result<Timestamp, ClientRequestError> {
-        let least = plan.calculated_ts.max(self.for_update_ts.next());
+        let least = prewritten.calculated_ts.max(self.for_update_ts.next());
         loop {
             let commit_ts = self.core.timestamp(retry).await?;
             if commit_ts >= least || flaw::has(TxnFlaw::FallbackIgnoresAsyncLocks) {

@@ -2,12 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use kiva_api::store::CommitMode;
-use kiva_base::Key;
 use kiva_base::api_version::ApiVersion;
-
-use crate::limits::{ASYNC_KEY_BYTES_MAX, ASYNC_KEYS_MAX};
 
 /// Options of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,28 +107,6 @@ impl Default for CommitModes {
 impl CommitModes {
     /// Always two-phase commit.
     pub const TWO_PHASES: Self = Self { one_phase: false, async_commit: false };
-
-    /// Chooses the protocol for this number of prewrite requests. `secondaries` are all keys but
-    /// the primary.
-    pub(crate) fn choose(
-        self,
-        requests: usize,
-        secondaries: impl FnOnce() -> Vec<Bytes>,
-    ) -> CommitMode {
-        if requests == 1 && self.one_phase {
-            return CommitMode::OnePhase;
-        }
-        if !self.async_commit {
-            return CommitMode::TwoPhases;
-        }
-        let secondaries = secondaries();
-        let bytes: usize = secondaries.iter().map(Bytes::len).sum();
-        if secondaries.len() < ASYNC_KEYS_MAX && bytes <= ASYNC_KEY_BYTES_MAX {
-            CommitMode::Async { secondaries: secondaries.into_iter().map(Key).collect() }
-        } else {
-            CommitMode::TwoPhases
-        }
-    }
 }
 
 /// Reaction of a locking read to a key that another transaction has locked.

@@ -66,7 +66,7 @@ enum LockStatus {
 }
 
 /// Commit that decides for each lock of a running transaction whether to wait or to give way.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Rivalry {
     start_ts: Timestamp,
     is_serializable: bool,

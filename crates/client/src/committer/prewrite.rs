@@ -27,7 +27,7 @@ pub(crate) struct Prewriter<'c> {
     pub(crate) for_update_ts: Timestamp,
     pub(crate) txn_size: u64,
     pub(crate) mode: CommitMode,
-    /// Rule for the locks of running transactions, unless the transaction is merely optimistic.
+    /// Rule for the locks of running transactions.
     pub(crate) rivalry: Option<Rivalry>,
     /// Lower bound of the commit timestamp.
     pub(crate) min_commit_ts: Timestamp,
