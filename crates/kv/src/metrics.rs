@@ -75,7 +75,7 @@ labels! {
     CommandStage {
         /// Waits for latches:
         Latches = "latches",
-        /// Waits for the lock of another transaction:
+        /// Waits for the lock or the reservation of another transaction:
         LockWait = "lock_wait",
         /// Waits for its snapshot, that is for in-flight commits or the leader's confirmation:
         View = "view",

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use futures_util::future::select;
 use kiva_api::store::Reserve;
+use kiva_base::api_version::KeyMode;
 use kiva_base::{Feature, Moment, RegionError, Timestamp};
 use kiva_txn::flaw::{self, TxnFlaw};
 
 use super::{Executor, Shared};
 use crate::admission::AdmissionClass;
-use crate::command::{Command, CommandContext, KeyAccess};
+use crate::command::{Command, CommandContext, KeyAccess, KeyVisitor};
 use crate::error::{Error, Refusal};
 use crate::limits::LOCK_WAIT_MAX;
+use crate::metrics::CommandStage;
 use crate::reservations::{Footprint, ReservationWait, Turn};
 
 /// Place in the queue, which ends with its request unless it was granted. It need not be kept: the
@@ -27,6 +29,20 @@ impl Drop for QueuePlace<'_> {
         if !self.is_granted {
             self.shared.reservations.release(self.age, self.shared.clock.now());
         }
+    }
+}
+
+impl Command for Reserve {
+    type Reply = usize;
+    const MODE: KeyMode = KeyMode::Txn;
+
+    /// It accesses no data, and its ranges may lie in any region.
+    fn visit_keys(&self, _check: KeyVisitor<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn start_ts(&self) -> Timestamp {
+        self.age
     }
 }
 
@@ -49,6 +65,7 @@ impl Executor {
             return Err(Refusal::TooManyRanges { limit: Reserve::RANGES_MAX })?;
         }
         let _admitted = shared.admission.admit(AdmissionClass::LockWait)?;
+        let _timer = shared.slow_log.time(ctx, &request, CommandStage::LockWait);
         let footprint = Arc::new(Footprint::of(&request));
         drop(request);
         let until = shared.wait_deadline(ctx, LOCK_WAIT_MAX);
@@ -82,6 +99,8 @@ impl Shared {
         command: &mut impl Command,
     ) -> Result<(), RegionError> {
         let until = self.wait_deadline(ctx, LOCK_WAIT_MAX);
+        // The timer of the write starts only once that is admitted.
+        let mut timer = None;
         while let Some(wait) = self.blocking_claim(command) {
             if self.clock.now() >= until {
                 // That client fails at this error, and times out after two seconds, so it may beat
@@ -93,6 +112,7 @@ impl Shared {
                 return Err(RegionError::ServerIsBusy { reason });
             }
             let _admitted = self.admission.admit(AdmissionClass::LockWait)?;
+            timer.get_or_insert_with(|| self.slow_log.time(ctx, command, CommandStage::LockWait));
             self.wait_for_release(wait, until).await;
         }
         Ok(())
