@@ -19,7 +19,7 @@ use crate::frame::{
 };
 use crate::hpack::HpackDecoder;
 use crate::incoming::{IncomingBody, SharedStream};
-use crate::limits::{INITIAL_STREAMS_MAX, OUTPUT_SIZE, SMALL_CHUNK_SIZE_MAX};
+use crate::limits::{OUTPUT_SIZE, SMALL_CHUNK_SIZE_MAX};
 use crate::output::OutputBuffer;
 use crate::send_queue::SendQueue;
 use crate::settings::Http2Settings;
@@ -131,6 +131,11 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         self.streams.is_empty()
     }
 
+    /// Returns true while a stream is open, or the first settings of the peer are missing.
+    pub(crate) fn awaits_peer(&self) -> bool {
+        !self.is_idle() || self.peer_streams_max.is_none()
+    }
+
     /// Returns true if there will be no further streams.
     pub(crate) fn is_draining(&self) -> bool {
         // Ids are never reused, so a connection that has had the last one must be replaced
@@ -150,9 +155,10 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Returns true if a client may open another stream now.
     pub(crate) fn can_open(&self) -> bool {
-        // A client need not wait for the server's settings (§3.4). Headers are not subject to flow
-        // control (§6.9), so the size of the output keeps them from piling up.
-        self.streams.len() < self.peer_streams_max.unwrap_or(INITIAL_STREAMS_MAX) as usize
+        // A client may begin before the server's settings (§3.4). But the kernel also accepts bytes
+        // for a process that starts or hangs, and the outcome of those calls would be unknown.
+        self.peer_streams_max.is_some_and(|max| self.streams.len() < max as usize)
+            // Headers are not subject to flow control (§6.9), and must not pile up.
             && self.output.size() < OUTPUT_SIZE
             && !self.is_draining()
     }

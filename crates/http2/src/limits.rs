@@ -37,9 +37,6 @@ pub(crate) const HEADER_FIELDS_MAX: usize = 100;
 /// closed.
 pub(crate) const ERROR_RESETS_MAX: u32 = 16 * 1024;
 
-/// Streams that a client opens before it knows the server's limit: the least that RFC 9113 advises.
-pub(crate) const INITIAL_STREAMS_MAX: u32 = 100;
-
 /// Initial window of the streams of a congested connection in bytes. Small calls fit into it, and
 /// it is less than the state of an open call.
 pub const CONGESTED_WINDOW: u32 = 4 * 1024;

@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         let is_silent = self.awaits_input || !self.may_read();
         let Some(pinger) = self.pinger.as_mut().filter(|_| is_silent) else { return Ok(()) };
         let Keepalive { interval, timeout, while_idle } = pinger.keepalive;
-        while (while_idle || pinger.is_unanswered || !self.connection.is_idle())
+        while (while_idle || pinger.is_unanswered || self.connection.awaits_peer())
             && pinger.timer.as_mut().poll(context).is_ready()
         {
             if pinger.is_unanswered {

@@ -88,11 +88,11 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::{Dialer, with_causes};
+    use crate::{Dialer, Http2Channel, with_causes};
 
     /// The kernel accepts connections to a listener that nobody serves, as to a stopped process.
     #[tokio::test]
-    async fn a_call_to_a_silent_server_fails() {
+    async fn a_call_to_a_silent_server_fails_unsent() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = silent.local_addr().unwrap().to_string();
         let request = || Request::new(Body::empty());
@@ -101,7 +101,9 @@ mod tests {
         let proxied = Dialer::Tcp.connect_lazy(&endpoint).oneshot(request());
         let calls = async { tokio::join!(own, proxied) };
         let (own, proxied) = timeout(Duration::from_secs(60), calls).await.expect("both calls end");
-        for error in [with_causes(&own.unwrap_err()), with_causes(&proxied.unwrap_err())] {
+        let own = own.unwrap_err();
+        assert!(Http2Channel::is_unsent(&own));
+        for error in [with_causes(&own), with_causes(&proxied.unwrap_err())] {
             assert!(error.contains("keep-alive timed out"), "{error}");
         }
     }
