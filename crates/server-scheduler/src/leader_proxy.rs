@@ -4,7 +4,8 @@
 //! call to the leader, streams included, so that clients may connect to any member. While there is
 //! no leader a call waits: an election takes less time than the retry of most clients.
 //!
-//! A call is forwarded only once. If it reaches a former leader, that sends it back.
+//! A call is forwarded only once. If it reaches a former leader, that sends it back. A stream
+//! then fails, and any other call is tried again.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -144,7 +145,7 @@ impl LeaderProxy {
                     if let Some(channel) = self.connection_to(&address).await {
                         let Some(body) = retryable.next() else { break };
                         match forward(channel, Request::from_parts(head.clone(), body)).await {
-                            Some(answer) if answer.headers().contains_key(MISDIRECTED) => {}
+                            Some(answer) if !is_stream && is_misdirected(&answer) => {}
                             Some(answer) => return answer,
                             None => self.disconnect(&address),
                         }
@@ -184,6 +185,10 @@ impl LeaderProxy {
         let mut connection = self.connection.lock().ignore_poison();
         connection.take_if(|(known, _)| known == address);
     }
+}
+
+fn is_misdirected(answer: &Response<Body>) -> bool {
+    answer.headers().contains_key(MISDIRECTED)
 }
 
 fn is_early(path: &str) -> bool {

@@ -11,8 +11,8 @@ use tracing::warn;
 use super::{POISONED, Scheduler};
 use crate::cluster_time::{ClockVote, ClusterTime, advanced, agree, offset_ms};
 use crate::limits::{
-    CLOCK_VOTE_WAIT_MAX, CLUSTER_TIME_DELAY_MAX, LEADERSHIP_POLL_INTERVAL, LEADERSHIP_TRANSFER_MAX,
-    NODE_REPORT_AGE_MAX, VERSION_REPORT_INTERVAL,
+    CLOCK_VOTE_WAIT_MAX, CLUSTER_TIME_DELAY_MAX, LEADERSHIP_POLL_INTERVAL, NODE_REPORT_AGE_MAX,
+    TIMESTAMP_WINDOW_SHORT, VERSION_REPORT_INTERVAL,
 };
 use crate::node_report::{NodeCondition, NodeReport};
 use crate::state::StateCommand;
@@ -127,8 +127,8 @@ impl Scheduler {
         self.shared.timekeeper().time.is_settled()
     }
 
-    /// Gives back the reserved timestamps, which a successor would have to skip. Saves, but holds
-    /// no transfer up for long: its cause may be a disk that hangs.
+    /// Gives back the reserved timestamps, which a successor would have to skip. Saves, but waits
+    /// only while timestamps are left: the cause of the transfer may be a disk that hangs.
     pub async fn prepare_transfer(&self) {
         let shorten = async {
             let mut writer = self.writer().await?;
@@ -139,7 +139,7 @@ impl Scheduler {
                 None => Ok(()),
             }
         };
-        with_timeout(&*self.shared.clock, LEADERSHIP_TRANSFER_MAX, shorten).await;
+        with_timeout(&*self.shared.clock, TIMESTAMP_WINDOW_SHORT, shorten).await;
     }
 
     /// Calls `run` with the oracle, the present moment and the cluster time.
