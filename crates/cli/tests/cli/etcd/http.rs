@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, WebSocket};
 
 use super::members::Members;
+use crate::monitoring::eventually;
 use crate::process::{Server, kiva};
 
 /// Sends a request, and returns the status with the reader of the body.
@@ -143,7 +144,9 @@ fn health_follows_the_alarms() {
     let members = Members::start(1, "");
     let ask = |line, body| call(&members.address(0), line, body);
     assert_eq!(ask("GET /health", ""), (200, json!({ "health": "true", "reason": "" })));
-    assert_eq!(ask("GET /readyz", ""), (200, json!("ok\n")));
+    // It follows the answer to the member's first report.
+    let ready = eventually(|| Some(ask("GET /readyz", "")).filter(|it| it.0 == 200));
+    assert_eq!(ready.1, "ok\n");
     ask("POST /v3/maintenance/alarm", r#"{"action": "ACTIVATE", "alarm": "CORRUPT"}"#);
     assert_eq!(
         ask("GET /health", ""),
