@@ -41,6 +41,7 @@ impl Command for Reserve {
         Ok(())
     }
 
+    #[expect(clippy::misnamed_getters, reason = "the next attempt has none while it queues")]
     fn start_ts(&self) -> Timestamp {
         self.age
     }

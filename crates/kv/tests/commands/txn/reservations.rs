@@ -26,7 +26,10 @@ fn claim_all_keys(store: &Store) {
         ..Reserve::default()
     };
     for request in [queue.clone(), Reserve { start_ts: AGE, ..queue }] {
-        assert_eq!(block_on(store.executor.reserve(&store.ctx, request)).unwrap(), 0);
+        assert_eq!(
+            block_on(store.executor.reserve(&store.ctx, request)).expect("the store works"),
+            0
+        );
     }
 }
 
@@ -54,20 +57,28 @@ fn start(store: &Store, kind: CommandKind) -> LocalBoxFuture<'_, bool> {
     let start_ts = write.start_ts;
     Box::pin(async move {
         match kind {
-            CommandKind::Prewrite => executor.write(ctx, write).await.unwrap().is_ok(),
-            CommandKind::PessimisticLock => {
-                executor.lock(ctx, lock_request("k", 10), LOCK_WAIT_MAX).await.unwrap().is_ok()
+            CommandKind::Prewrite => {
+                executor.write(ctx, write).await.expect("the store works").is_ok()
             }
+            CommandKind::PessimisticLock => executor
+                .lock(ctx, lock_request("k", 10), LOCK_WAIT_MAX)
+                .await
+                .expect("the store works")
+                .is_ok(),
             CommandKind::AtomicCommit => {
                 let request =
                     AtomicCommit { start_ts, mutations: write.mutations, ..<_>::default() };
-                executor.commit_atomic(ctx, request).await.unwrap().is_ok_and(|ts| ts > start_ts)
+                executor
+                    .commit_atomic(ctx, request)
+                    .await
+                    .expect("the store works")
+                    .is_ok_and(|ts| ts > start_ts)
             }
             _ => {
                 let writes = vec![KeyRange::ALL];
                 let request =
                     Reserve { age: start_ts, hold: LOCK_WAIT_MAX, writes, ..<_>::default() };
-                executor.reserve(ctx, request).await.unwrap() == 0
+                executor.reserve(ctx, request).await.expect("the store works") == 0
             }
         }
     })
