@@ -147,6 +147,9 @@ async fn certificates_and_their_ca_are_replaced_under_load() {
     let old = CertDir::new(&["app", "eve"]);
     let new = CertDir::new(&["app"]);
     let server = old.playground(&[], &format!("crl-path = {:?}", old.path("crl.pem")));
+    // On a busy machine a leader would step down, and leave a write with an unknown outcome.
+    let patient = ["config", "set", "election-timeout-ms", "5000"];
+    server.ctl(&[&words(&old.flags("app"))[..], &patient].concat()).done();
     let mut load = CountingLoad::start(old.dialer("app"), &server.address, "key").await;
     let ctl = |dir: &CertDir| {
         block_in_place(|| {
