@@ -129,6 +129,10 @@ fn an_unknown_outcome_prints_the_command_that_settles_it() {
     cluster.ctl(&["txn", "put", "a key", "old"]).expect("a commit");
     let mut txn = OpenTxn::begin(&cluster.schedulers(), &["--timeout", "2"]);
     assert_eq!(txn.ask("get 'a key'"), "old\n");
+    // Opens all connections, because nothing is sent on a new one before the store answers.
+    for _ in 0..kiva_client::Options::default().connections {
+        assert_eq!(txn.ask("scan --limit 1"), "a key\told\n");
+    }
 
     cluster.process(store).send(Signal::STOP);
     let unknown = txn.end("put 'a key' new\ncommit");
