@@ -38,6 +38,7 @@ EXPECTED = {
         "PD_cluster_down_store_nums",
         "PD_down_peer_region_nums",
     },
+    "cut-off-store": {"KivaNodeBehind", "PD_down_peer_region_nums"},
     "full-disk": {"KivaDiskFull", "PD_cluster_low_space", "TiKV_low_space"},
     "slow-disk": {"KivaDiskSlow", "PD_cluster_slow_tikv_nums", "TiKV_raft_append_log_duration_secs"},
     "two-dead-stores": {
@@ -55,6 +56,8 @@ EXPECTED["damaged-last-replica"] = EXPECTED["two-dead-stores"] | {
     "KivaFilesDamaged",
     "KivaReplicaDamaged",
 }
+# Scenarios whose alerts wait longer than the usual four minutes.
+MINUTES = {"cut-off-store": 12}
 
 
 def get(address, path):
@@ -200,10 +203,16 @@ def run(scenario, arguments, cluster):
     if scenario == "damaged-last-replica":
         cluster.kill("store-0")
         cluster.start_store(0, "scrub-interval-ms = 5000")
+    if scenario == "cut-off-store":
+        # It reaches the scheduler, but no leader reaches it, so it never becomes ready.
+        cluster.kill("store-2")
+        flags = ["--addr", cluster.stores[2], "--status-addr", cluster.statuses[2]]
+        flags += ["--advertise-addr", next(cluster.addresses)]
+        cluster.serve("store", 2, "", *flags, *cluster.schedulers)
     cluster.start_clients()
     cluster.start_prometheus([KIVA_RULES, *arguments.rules])
     expected = EXPECTED[scenario] & {rule["name"] for rule in cluster.rules()}
-    minutes = arguments.healthy_minutes if scenario == "healthy" else 4
+    minutes = arguments.healthy_minutes if scenario == "healthy" else MINUTES.get(scenario, 4)
     print(f"{scenario}: {len(cluster.rules())} rules, {minutes} minutes", flush=True)
     cause_fault(scenario, cluster)
     began, fired = time.monotonic(), set()

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cluster::{TestDir, objects, replicated};
-use crate::monitoring::{eventually, get, is_alive_but_not_ready};
+use crate::monitoring::{eventually, get, is_alive_but_not_ready, scrape};
 use crate::process::{Server, kiva};
 
 fn json(server: &Server, args: &[&str]) -> Value {
@@ -142,10 +142,19 @@ fn no_store_can_stop_while_another_reaches_only_the_scheduler() {
     let check = scheduler.ctl(&["upgrade", "check"]);
     assert!(check.code == Some(1) && check.stdout.contains("would have to wait"), "{check:?}");
     is_alive_but_not_ready(&probes, "[-]caught_up");
+    let stores_with = |gauge: &str| {
+        let series = format!("{gauge}{{node=\"store");
+        let samples = scrape(&scheduler.address).into_iter();
+        samples.filter(|(name, value)| name.starts_with(&series) && *value == 1.0).count()
+    };
+    let gauges = || ["kiva_node_behind", "kiva_node_can_stop"].map(stores_with);
+    // Only the store that is behind can stop.
+    eventually(|| (gauges() == [1, 1]).then_some(()));
 
     third.kill();
     let _third = dir.store("c", &scheduler);
     wait_for_check(&scheduler);
+    eventually(|| (gauges() == [0, 3]).then_some(()));
     for store in objects(&scheduler.ctl(&["store", "list", "--json"]).done()) {
         wait_until_ready(store["status_address"].as_str().unwrap());
     }
