@@ -75,8 +75,8 @@ kiva_base::seeded_flaws! {
         AtomicIgnoresEarlierOfBatch,
         /// Writers do not wait for reservations.
         ReservationsIgnored,
-        /// A scan skips a range that was empty, although keys were committed there since.
-        ScanIgnoresRefilledRange,
+        /// A scan skips keys that were deleted after its timestamp.
+        ScanSkipsLaterDeletes,
         /// A prewrite accepts a lock that was lost, and taken again over a newer write.
         RenewedLockUnchecked,
         /// A key that was written before its lock is not checked against the snapshot.
@@ -87,7 +87,7 @@ kiva_base::seeded_flaws! {
         FallbackForEveryClient,
         /// A rollback rewrites or replaces the record at its start timestamp.
         RollbackReplacesRecord,
-        /// Caches learn of an import only if its caller waits for the reply.
+        /// A store notes a late import only if its caller waits for the reply.
         ImportNotedByCaller,
         /// A store reports a written commit as unknown after seconds without the scheduler.
         CommitWaitGivesUp,

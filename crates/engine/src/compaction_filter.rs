@@ -15,6 +15,17 @@ pub enum FilterDecision {
     Remove,
 }
 
+/// Effect of a version on the value of its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VersionKind {
+    /// Sets the value.
+    Put,
+    /// Deletes it.
+    Delete,
+    /// Leaves it as it is.
+    Unchanged,
+}
+
 /// Creates one filter per compaction.
 pub trait CompactionFilterFactory: Send + Sync {
     /// Creates the filter of a compaction that starts now.
@@ -35,6 +46,12 @@ pub trait CompactionFilterFactory: Send + Sync {
     /// Returns the time from which the filters remove a pair, given the header of its value. Tables
     /// record it, so that the engine can compact them without being written to.
     fn expiry(&self, _cf: Cf, _key: &[u8], _header: &[u8]) -> Option<u64> {
+        None
+    }
+
+    /// Classifies a value of [`Cf::Write`]; `None` if it is no version. Tables record which
+    /// blocks have only [deleted keys](crate::Iter::deleted_until).
+    fn version_kind(&self, _value: &[u8]) -> Option<VersionKind> {
         None
     }
 }

@@ -55,11 +55,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_base::{ClusterVersion, KeyRange};
+use kiva_base::{ClusterVersion, KeyRange, Timestamp};
 
 pub use batch::{BatchStats, HEADROOM, Op, WriteBatch, ops_of};
 pub use cf::Cf;
-pub use compaction_filter::{CompactionFilter, CompactionFilterFactory, FilterDecision};
+pub use compaction_filter::{
+    CompactionFilter, CompactionFilterFactory, FilterDecision, VersionKind,
+};
 pub use ingestion::Ingestion;
 pub use kiva_base::Order;
 pub use non_blocking::without_disk_reads;
@@ -206,6 +208,16 @@ pub trait Iter: Send {
     /// Never moves back. Returns false, and stays where it is, if it has no such shortcut.
     fn seek(&mut self, _target: &[u8]) -> Result<bool, EngineError> {
         Ok(false)
+    }
+
+    /// Returns a bound up to which a reader of versions at `ts` may seek, in either order. A key
+    /// whose versions would all lie strictly between the last pair and the bound has none above
+    /// `ts`, and no value.
+    ///
+    /// The reader has stepped over `passed` such keys in a row, and asks after each. That tells the
+    /// engine where a compaction would speed up scans.
+    fn deleted_until(&mut self, _ts: Timestamp, _passed: u64) -> Option<Bytes> {
+        None
     }
 }
 

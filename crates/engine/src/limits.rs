@@ -249,6 +249,13 @@ pub const DEAD_STRETCH_MIN: u64 = 128;
 /// Such a stretch has at least this many dead entries for each live one.
 pub const DEAD_STRETCH_DENSITY: u64 = 4;
 
+/// Least deleted keys in a row that a scan reports: more than two blocks have. It has to step
+/// through the block at either end in any case.
+pub const DELETED_STRETCH_MIN: u64 = 400;
+
+/// Steps over tombstones that cost as much as one deleted key, whose versions the reader decodes.
+pub const DELETED_KEY_STEPS: u64 = 16;
+
 /// Stretches whose cost is tracked. The cheapest one makes room for another.
 pub const DEAD_STRETCHES_MAX: usize = 64;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kiva_base::{Clock, KeyRange, Moment};
+use kiva_base::{Clock, KeyRange, Moment, Timestamp};
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, ValueFilter};
 
 use crate::limits::CANCELLATION_CHECK_STEPS;
@@ -105,6 +105,10 @@ impl Iter for CancellableIter {
 
     fn seek(&mut self, target: &[u8]) -> Result<bool, EngineError> {
         self.iter.seek(target)
+    }
+
+    fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
+        self.iter.deleted_until(ts, passed)
     }
 }
 

@@ -7,7 +7,7 @@
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{
     ClusterVersion, EncodedKey, Epoch, Feature, Key, KeyError, KeyRange, LockInfo, Moment,
-    RegionError, RegionId, Timestamp,
+    RegionError, Timestamp,
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::proposal::Guard;
@@ -97,10 +97,6 @@ pub struct RegionView<'a> {
     pub response_size_max: usize,
     /// Rules for the locks that a transactional read meets.
     pub rules: &'a ReadRules,
-    /// Timestamp that the scheduler had handed out before the snapshot was taken; zero if unknown.
-    pub past_ts: Timestamp,
-    /// State that the store has of the regions it leads, with the id of this one.
-    pub leader: Option<(&'a ConcurrencyManager, RegionId)>,
 }
 
 impl RegionView<'_> {

@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Clock, IgnorePoison};
-use kiva_engine::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision};
+use kiva_engine::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision, VersionKind};
 use kiva_raftstore::gc_watermark::GcWatermark;
 use kiva_txn::gc::CompactionGc;
+use kiva_txn::write::Write;
 
 use crate::raw::{HEADER_SIZE_MAX, expiry_of_pair, has_expired};
 
@@ -61,6 +62,10 @@ impl CompactionFilterFactory for GcCompactionFilter {
 
     fn expiry(&self, cf: Cf, key: &[u8], header: &[u8]) -> Option<u64> {
         expiry_of_pair(self.api, cf, key, header)
+    }
+
+    fn version_kind(&self, value: &[u8]) -> Option<VersionKind> {
+        Write::version_kind(value)
     }
 
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {

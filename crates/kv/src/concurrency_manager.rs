@@ -26,7 +26,6 @@ use kiva_raftstore::router::ReadView;
 use crate::async_commit::InFlightWrites;
 use crate::changes::late_imports::LateImports;
 use crate::changes::recent_commits::RecentCommits;
-use crate::empty_ranges::EmptyRanges;
 use crate::future_ts::FutureTsCheck;
 use crate::gc_hints::GcHints;
 use crate::limits::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
@@ -55,7 +54,6 @@ struct Shared {
     orphans: Orphans,
     recent_commits: RecentCommits,
     late_imports: LateImports,
-    empty_ranges: EmptyRanges,
     /// Led regions. The mutex is held for one lookup or update.
     leader_regions: Mutex<BTreeMap<RegionId, LeaderRegion>>,
 }
@@ -100,7 +98,6 @@ impl ConcurrencyManager {
             orphans: Orphans::default(),
             recent_commits: RecentCommits::default(),
             late_imports: LateImports::default(),
-            empty_ranges: EmptyRanges::default(),
             leader_regions: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -172,11 +169,6 @@ impl ConcurrencyManager {
     /// Returns the imports that change feeds may have missed.
     pub(crate) fn late_imports(&self) -> &LateImports {
         &self.shared.late_imports
-    }
-
-    /// Returns the ranges of deleted keys that scans skip.
-    pub(crate) fn empty_ranges(&self) -> &EmptyRanges {
-        &self.shared.empty_ranges
     }
 
     /// Returns the stored keys of all applied locks that may commit at or below `ts`, in the range

@@ -205,8 +205,6 @@ mod tests {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &ReadRules::default(),
-            past_ts: Timestamp::ZERO,
-            leader: None,
         };
         let snapshot = VersionedView { view: &view, version: Timestamp(3) };
         let rows = keys.map(|key| snapshot.get_if_local(&key.0).expect("no error"));

@@ -174,7 +174,6 @@ impl Executor {
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
-        shared.concurrency.empty_ranges().set_deleted_min(options.skipped_deletes_min);
         Self { shared: Arc::new(shared) }
     }
 
@@ -366,7 +365,6 @@ impl Executor {
         let memory_locks =
             |range| self.shared.concurrency.memory_locks_in(replica.region().id, &range);
         let locks = command.listed_lock_range().map(memory_locks).unwrap_or_default();
-        let past_ts = self.shared.concurrency.future_ts().newest();
         let mut view = if let Some(ts) = stale_read_ts {
             replica.stale_read_view(ts)?
         } else {
@@ -392,7 +390,7 @@ impl Executor {
         self.shared.check_deadline(ctx)?;
         if !command.is_long() {
             timer.enter_stage(CommandStage::Execute);
-            let view = RegionView { past_ts, ..self.shared.region_view(&view, rules) };
+            let view = self.shared.region_view(&view, rules);
             match without_disk_reads(|| read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
                     self.shared.report_locks::<C>(&reply, stats);
@@ -404,7 +402,7 @@ impl Executor {
                 _ => {}
             }
         }
-        let view = pool_read::PoolView { view, past_ts, rules: rules.clone() };
+        let view = pool_read::PoolView { view, rules: rules.clone() };
         Box::pin(self.read_blocking(ctx, &replica, view, command, admitted, &mut timer)).await
     }
 }
@@ -530,8 +528,6 @@ impl Shared {
             gc_watermark: self.router.gc_watermark().get(),
             response_size_max: self.response_size_max,
             rules,
-            past_ts: Timestamp::ZERO,
-            leader: Some((&self.concurrency, view.region.id)),
         }
     }
 }

@@ -55,7 +55,6 @@ mod delete_versions;
 mod destroy;
 mod digest_filter;
 mod dispatch;
-mod empty_ranges;
 pub mod error;
 pub mod executor;
 mod flashback;

@@ -242,12 +242,6 @@ pub(crate) const RECENT_COMMIT_OVERHEAD: usize = 200;
 /// Bytes of the bounds of quiet ranges in one response: 100,000 regions with keys of tables.
 pub(crate) const QUIET_RANGES_SIZE_MAX: usize = 8 * 1024 * 1024;
 
-/// Ranges of deleted keys that a store remembers, about one for each queue.
-pub(crate) const EMPTY_RANGES_MAX: usize = 256;
-
-/// Most recent commits that a scan looks through in order to skip such a range.
-pub(crate) const EMPTY_RANGE_COMMITS_MAX: usize = 256 * 1024;
-
 /// Most indexed commits that are read or expired at a time. Writes wait for that long, some tens of
 /// microseconds.
 pub(crate) const RECENT_COMMITS_STEP: usize = 1_024;

@@ -33,9 +33,6 @@ pub struct Options {
     /// Memory for the keys of recent commits in watched regions, in bytes. A change feed that is
     /// further behind needs a scan. Default 64 MiB.
     pub recent_commits_size_max: usize,
-    /// Number of deleted keys at the start of a scan from which on later scans skip them. The
-    /// region's recent commits are then kept as for a change feed. Default 256.
-    pub skipped_deletes_min: usize,
     /// Cluster version at the start. Default: that of this binary.
     pub cluster_version: ClusterVersion,
 }
@@ -54,7 +51,6 @@ impl Options {
             replicates_pessimistic_locks: false,
             replicates_sql_locks: true,
             recent_commits_size_max: 64 * MIB,
-            skipped_deletes_min: 256,
             cluster_version: ClusterVersion::CURRENT,
         }
     }

@@ -25,7 +25,6 @@ use crate::command::{
     CalculatedCommit, Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, LockRequest,
     PairVisitor, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
-use crate::empty_ranges;
 use crate::error::{Error, Refusal};
 use crate::executor::Executor;
 use crate::limits::{PRIMARY_RETRY_DELAY, PRIMARY_WAIT_MAX, SHORT_BATCH_MAX, check_value};
@@ -518,7 +517,7 @@ impl ReadCommand for Scan {
         if let Err(error) = check_read_ts(self.version, view) {
             return Ok(Err(error));
         }
-        Ok(empty_ranges::scan(view, self, &rules_with_limit(view))?)
+        Ok(kiva_txn::scan(view.snapshot, self, view.range, &rules_with_limit(view))?)
     }
 
     fn visit_pairs(

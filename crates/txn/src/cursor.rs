@@ -2,7 +2,7 @@
 //! seeking.
 
 use bytes::Bytes;
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 
 use crate::limits::STEPS_BEFORE_SEEK;
@@ -72,6 +72,11 @@ impl<'a> Cursor<'a> {
             }
         }
         Ok(self.current.as_ref().is_none_or(|(key, _)| is_reached(key)))
+    }
+
+    /// See [`Iter::deleted_until`].
+    pub(crate) fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
+        self.current.as_ref().and_then(|_| self.iter.deleted_until(ts, passed))
     }
 
     /// Seeks to `target`, which lies beyond the current key. Forward, this is the first key at or

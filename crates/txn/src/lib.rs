@@ -189,7 +189,7 @@ pub use record::ValueFamily;
 pub use requirements::{Requirements, StoredTs};
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
 pub use rollback::{RollbackBounds, rollback};
-pub use scan::{ScanStream, scan, scan_records, visit_sizes};
+pub use scan::{ScanStream, scan, visit_sizes};
 pub use scan_changes::{ChangeHints, scan_changes};
 pub use scan_lock::{scan_lock, visit_locks};
 pub use stamp_locks::stamp_locks;

@@ -37,29 +37,14 @@ pub fn scan(
     region: &KeyRange,
     rules: &ReadRules,
 ) -> Result<KeyResult<Vec<Pair>>, TxnError> {
-    scan_records(view, request, region, region, rules).map(|(pairs, _)| pairs)
-}
-
-/// Like [`scan`], for a caller who knows that only keys in `written` have a committed value. Also
-/// returns the number of keys without a value that the scan has passed before its first pair.
-pub fn scan_records(
-    view: &dyn EngineSnapshot,
-    request: &Scan,
-    region: &KeyRange,
-    written: &KeyRange,
-    rules: &ReadRules,
-) -> Result<(KeyResult<Vec<Pair>>, usize), TxnError> {
     let mut found = ScanBuffer::default();
-    let mut passed = None;
     let mut remaining = part_of_region(&request.start, &request.end, region);
     while let Some(range) = remaining.take().filter(|_| found.pairs.len() < request.limit) {
         let pair_count = found.pairs.len();
         let scanned_count = found.scanned;
         let size = found.size;
-        let mut records =
-            Scanner::open(view, request.into(), rules, &range.intersect(written), None)?;
+        let mut records = Scanner::open(view, request.into(), rules, &range, None)?;
         let refusal = found.fill_from(&mut records, request, rules)?;
-        let passed = *passed.get_or_insert(records.passed_before_first());
         // The scan has read up to its last key, or else the whole range.
         let is_stopped_early = refusal.is_some() || found.pairs.len() >= request.limit;
         let (scanned, unscanned) = match records.last_key().filter(|_| is_stopped_early) {
@@ -67,24 +52,18 @@ pub fn scan_records(
             None => (range, None),
         };
         if !has_blocking_lock(view, rules, request.version, &scanned)? {
-            return Ok((refusal.map_or(Ok(found.pairs), Err), passed));
+            return Ok(refusal.map_or(Ok(found.pairs), Err));
         }
         found.pairs.truncate(pair_count);
         found.scanned = scanned_count;
         found.size = size;
-        let mut both = Scanner::open(
-            view,
-            request.into(),
-            rules,
-            &scanned.intersect(written),
-            Some(&scanned),
-        )?;
+        let mut both = Scanner::open(view, request.into(), rules, &scanned, Some(&scanned))?;
         if let Some(refusal) = found.fill_from(&mut both, request, rules)? {
-            return Ok((Err(refusal), passed));
+            return Ok(Err(refusal));
         }
         remaining = unscanned;
     }
-    Ok((Ok(found.pairs), passed.unwrap_or_default()))
+    Ok(Ok(found.pairs))
 }
 
 /// Visits the key of each pair in an encoded range with the bytes that it adds to the response, in

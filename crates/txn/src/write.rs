@@ -24,6 +24,7 @@ use bytes::Bytes;
 use kiva_base::Timestamp;
 use kiva_base::codec::DecodeError;
 use kiva_base::error::LockKind;
+use kiva_engine::VersionKind;
 
 use crate::limits::ROLLBACK_REACH_MS;
 use crate::lock::Lock;
@@ -180,6 +181,18 @@ impl Write {
         let is_put = [version, kind, flags & !IS_WIDE]
             == [VERSION, kind_byte(WriteKind::Put), HAS_SHORT_VALUE];
         (is_put && short_value_len(len, flags & IS_WIDE != 0) == value.len()).then_some(HEAD_SIZE)
+    }
+
+    /// Returns the effect of a record on its key; `None` if it is no record.
+    pub fn version_kind(record: &[u8]) -> Option<VersionKind> {
+        if Self::short_value_offset(record).is_some() {
+            return Some(VersionKind::Put);
+        }
+        Some(match Self::decode(&Bytes::copy_from_slice(record)).ok()?.kind {
+            WriteKind::Put => VersionKind::Put,
+            WriteKind::Delete => VersionKind::Delete,
+            WriteKind::Lock | WriteKind::Rollback => VersionKind::Unchanged,
+        })
     }
 
     /// Decodes a record.

@@ -1,6 +1,5 @@
 //! Index of the write records that the leaders of this store have recently proposed, by commit
-//! timestamp. It saves change feeds the scan of a region, and scans the
-//! [deleted keys](crate::empty_ranges).
+//! timestamp. It saves change feeds the scan of a region.
 //!
 //! Each led region has a *floor*. Invariant: the key of every write record of the region above the
 //! floor is in the index. These events raise the floor:

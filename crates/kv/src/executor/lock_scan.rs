@@ -106,15 +106,7 @@ impl Executor {
             Pair::Value { key, .. } => key,
             Pair::Locked(lock) => lock.key,
         };
-        let pairs = scan.clone().dispatch(self, &ctx).await?;
-        // Only a snapshot read can spare the next workers the deleted keys.
-        let start = request.start.encode();
-        if self.shared.concurrency.empty_ranges().take_unproven(start.as_bytes()) {
-            let ctx = CommandContext { rules: ReadRules::default(), ..ctx };
-            let _ = Scan { version: request.for_update_ts, limit: 1, ..scan }
-                .dispatch(self, &ctx)
-                .await?;
-        }
+        let pairs = scan.dispatch(self, &ctx).await?;
         Ok(pairs.map(|pairs| pairs.into_iter().map(key).collect()))
     }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kiva_base::Timestamp;
 use kiva_raftstore::router::{ReadView, Replica};
 use kiva_txn::ReadRules;
 use kiva_txn::limits::PAIR_MEMORY;
@@ -26,7 +25,6 @@ struct PoolRead<C> {
 /// Owned parts of a [`RegionView`].
 pub(super) struct PoolView {
     pub(super) view: ReadView,
-    pub(super) past_ts: Timestamp,
     pub(super) rules: ReadRules,
 }
 
@@ -81,14 +79,10 @@ impl<C: ReadCommand> PoolRead<C> {
         if self.token.check() {
             return Err(deadline_exceeded())?;
         }
-        let PoolView { view, past_ts, rules } = &self.view;
+        let PoolView { view, rules } = &self.view;
         let snapshot =
             CancellableSnapshot { snapshot: view.snapshot.clone(), token: self.token.clone() };
-        let view = RegionView {
-            snapshot: &snapshot,
-            past_ts: *past_ts,
-            ..shared.region_view(view, rules)
-        };
+        let view = RegionView { snapshot: &snapshot, ..shared.region_view(view, rules) };
         let result = read_within_limit(&self.command, &view);
         if self.token.is_cancelled() {
             return Err(deadline_exceeded())?;

@@ -44,7 +44,6 @@ impl Drop for ProposedImport {
     fn drop(&mut self) {
         let max_ts = self.manager.max_ts().get();
         self.manager.late_imports().on_written(self.range.clone(), self.commit_ts, max_ts);
-        self.manager.empty_ranges().on_import(max_ts);
     }
 }
 

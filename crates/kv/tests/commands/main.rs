@@ -1,6 +1,7 @@
 //! Commands on a store in memory.
 
 mod async_commit;
+mod deleted_keys;
 mod lagging_replica;
 mod large_response;
 mod locks;

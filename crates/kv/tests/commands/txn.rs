@@ -2,7 +2,6 @@
 
 mod changes;
 mod commit_wait;
-mod empty_ranges;
 mod flashback;
 mod future_ts;
 pub(crate) mod import;
@@ -206,8 +205,6 @@ fn every_write_is_covered_by_a_latch() {
             gc_watermark: Timestamp::ZERO,
             response_size_max: usize::MAX,
             rules: &Default::default(),
-            past_ts: Timestamp::ZERO,
-            leader: None,
         };
         let outcome = command.decide(&view).expect("memory");
         assert!(!outcome.batch.is_empty(), "the command writes");

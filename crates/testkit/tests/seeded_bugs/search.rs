@@ -64,7 +64,9 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
         TxnFlaw::CommitTsBeforeMaxTsSync => {
             Some(&[Gets, Puts, OnePhase, AsyncCommit, RustClient, SlowTxns, SchedulerOutages])
         }
-        TxnFlaw::ImportNotedByCaller => Some(&[Gets, Scans, Deletes, Imports, Disconnects]),
+        TxnFlaw::ImportNotedByCaller => {
+            Some(&[Gets, Puts, Serializable, OnePhase, Imports, Disconnects])
+        }
         TxnFlaw::RollbackReplacesRecord => Some(&[
             Gets,
             Puts,
@@ -136,8 +138,14 @@ fn every_seeded_bug_of_stores_is_found() {
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_transactions_is_found() {
-    // These need a message that arrives at one specific moment. Only their witnesses find them.
-    let stepped = [TxnFlaw::CheckedSecondaryNotRolledBack, TxnFlaw::FallbackIgnoresAsyncLocks];
+    // Only their witnesses find these.
+    let stepped = [
+        // They need a message that arrives at one specific moment.
+        TxnFlaw::CheckedSecondaryNotRolledBack,
+        TxnFlaw::FallbackIgnoresAsyncLocks,
+        // It needs tables with whole blocks of deleted keys.
+        TxnFlaw::ScanSkipsLaterDeletes,
+    ];
     let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
     search(&rare, |flaw, seed, plant| {
@@ -151,8 +159,7 @@ fn every_seeded_bug_of_transactions_is_found() {
             TxnFlaw::DeletionEntersNextKeyspace => WorkloadKind::Register,
             TxnFlaw::ValidationIgnoresLocks
             | TxnFlaw::ValidationIgnoresInFlight
-            | TxnFlaw::ValidationInTheFuture
-            | TxnFlaw::ScanIgnoresRefilledRange => WorkloadKind::Serializable,
+            | TxnFlaw::ValidationInTheFuture => WorkloadKind::Serializable,
             TxnFlaw::AtomicRepeatsCommit
             | TxnFlaw::AtomicIgnoresRollback
             | TxnFlaw::AtomicIgnoresEarlierOfBatch => WorkloadKind::Atomics,

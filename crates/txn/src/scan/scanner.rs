@@ -9,6 +9,7 @@ use kiva_base::{EncodedKey, Key, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::cursor::Cursor;
+use crate::flaw::{self, TxnFlaw};
 use crate::limits::STEPS_BEFORE_SEEK;
 use crate::long_values::LongValues;
 use crate::outcome::{KeyResult, TxnError};
@@ -49,9 +50,8 @@ pub(super) struct Scanner<'a> {
     key: Vec<u8>,
     /// Buffer for returned keys, which share one allocation.
     user_keys: BytesMut,
-    /// Number of keys without a value before the first one that was returned.
-    passed: usize,
-    has_returned: bool,
+    /// Number of deleted keys that the scan has just stepped over.
+    passed: u64,
 }
 
 impl<'a> Scanner<'a> {
@@ -75,7 +75,6 @@ impl<'a> Scanner<'a> {
             key: Vec::new(),
             user_keys: BytesMut::new(),
             passed: 0,
-            has_returned: false,
         })
     }
 
@@ -84,23 +83,20 @@ impl<'a> Scanner<'a> {
         (!self.key.is_empty()).then(|| self.encoded())
     }
 
-    /// Returns the number of keys without a value before the first one that has one.
-    pub(super) fn passed_before_first(&self) -> usize {
-        self.passed
-    }
-
     /// Returns the next pair or error.
     pub(super) fn next(&mut self) -> Result<Option<KeyResult<Pair>>, TxnError> {
         while self.advance_to_next_key()? {
             let answer = match self.take_short_value()? {
-                Some(value) => Ok(Some(value)),
-                None => self.read()?,
+                Some(value) => {
+                    self.passed = 0;
+                    self.skip_current_key()?;
+                    Ok(Some(value))
+                }
+                None => self.read_and_skip()?,
             };
-            self.skip_current_key()?;
             match answer {
-                Ok(None) => self.passed += usize::from(!self.has_returned),
+                Ok(None) => {}
                 Ok(Some(value)) => {
-                    self.has_returned = true;
                     let key = self.user_key()?;
                     return Ok(Some(Ok(Pair::Value { key, value, commit_ts: Timestamp::ZERO })));
                 }
@@ -171,6 +167,59 @@ impl<'a> Scanner<'a> {
             record.advance(if key_only { record.len() } else { offset });
             record
         }))
+    }
+
+    /// Reads the current key, and moves past it and the deleted keys that the engine knows of.
+    fn read_and_skip(&mut self) -> Result<KeyResult<Option<Bytes>>, TxnError> {
+        let bound = self.deleted_until();
+        let starts_too_new = self.record_ts() > Some(self.mode.version);
+        let answer = self.read()?;
+        // No compaction makes a key with newer versions skippable. In reverse they come last.
+        let is_deleted = matches!(answer, Ok(None))
+            && !starts_too_new
+            && self.record_ts() <= Some(self.mode.version);
+        self.passed = if is_deleted { self.passed + 1 } else { 0 };
+        self.skip_current_key()?;
+        if let Some(bound) = bound {
+            self.skip_to_key_at(&bound)?;
+        }
+        Ok(answer)
+    }
+
+    /// Returns the bound of the deleted keys that follow the current one. Asks only among such.
+    fn deleted_until(&mut self) -> Option<Bytes> {
+        // If the key has only a lock, the cursor is at the next one, which the bound leaves out.
+        if self.passed == 0 || self.record_ts().is_none() {
+            return None;
+        }
+        let is_flawed = flaw::has(TxnFlaw::ScanSkipsLaterDeletes);
+        let version = if is_flawed { Timestamp::MAX } else { self.mode.version };
+        self.records.deleted_until(version, self.passed)
+    }
+
+    /// Moves the cursor of records to a bound, or to the key among whose records that lies.
+    fn skip_to_key_at(&mut self, bound: &[u8]) -> Result<(), TxnError> {
+        let order = self.mode.order;
+        let target = match (codec::encoded_prefix_len(bound), order) {
+            (Some(len), Order::Forward) => bound[..len].to_vec(),
+            (Some(len), Order::Reverse) => end_of_records(&bound[..len]),
+            (None, _) => bound.to_vec(),
+        };
+        let is_reached = |stored: &[u8]| match order {
+            Order::Forward => *stored >= *target,
+            Order::Reverse => *stored < *target,
+        };
+        if !self.records.step_until(is_reached)? {
+            self.passed = 0;
+            self.records.seek(target)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the timestamp of the current record if it belongs to the key.
+    fn record_ts(&self) -> Option<Timestamp> {
+        let (key, ts) = codec::split_timestamp_desc(&self.records.current()?.0).ok()?;
+        (key == self.key).then_some(ts)
     }
 
     /// Reads the value of the current key.

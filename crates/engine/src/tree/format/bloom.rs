@@ -47,7 +47,8 @@ impl KeyHash {
     }
 }
 
-fn prefix(key: &[u8]) -> Option<&[u8]> {
+/// Returns the part of a stored key that all its versions share.
+pub(crate) fn prefix(key: &[u8]) -> Option<&[u8]> {
     let (family, rest) = key.split_first()?;
     // Only the families of transactions have encoded keys.
     if !matches!(Cf::from_byte(*family)?, Cf::Lock | Cf::Value | Cf::Write) {

@@ -9,8 +9,10 @@
 //!
 //! Each part is a [frame](super::frame), and the manifest has the position of `top`. A table has a
 //! key once and needs no sequence numbers: a run above is newer, and a snapshot keeps its tables.
+//! The entries of both indexes also tell where all keys are [deleted].
 
 mod cursor;
+mod deleted;
 pub(crate) mod stats;
 mod verify;
 mod writer;

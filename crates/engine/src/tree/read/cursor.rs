@@ -161,6 +161,14 @@ impl RunCursor {
         }
     }
 
+    /// Returns the position in a table of the current format, if the cursor is in one.
+    pub(crate) fn in_table(&self) -> Option<&TableCursor> {
+        match &self.at {
+            CursorPosition::Table(cursor) => Some(cursor),
+            CursorPosition::Memtable(_) | CursorPosition::Legacy(_) => None,
+        }
+    }
+
     pub(crate) fn is_in_memtable(&self) -> bool {
         matches!(self.at, CursorPosition::Memtable(_))
     }

@@ -1,17 +1,21 @@
-//! Tombstones and expired values that a scan steps over, as at the head of a queue.
+//! Dead entries that a scan steps over, as at the head of a queue: tombstones, expired values, and
+//! the versions of deleted keys.
 //!
 //! Regular compactions go by sizes, and may leave them for ever. So scans report what they cost,
 //! and a flush or compaction follows once that is more than it costs itself.
+//! It drops the first two kinds, and gathers the third in blocks that scans skip.
 
 use bytes::Bytes;
 
 use super::cursor::RunCursor;
 use super::super_version::SuperVersion;
-use crate::limits::{DEAD_STRETCH_DENSITY, DEAD_STRETCH_MIN};
+use crate::limits::{
+    DEAD_STRETCH_DENSITY, DEAD_STRETCH_MIN, DELETED_KEY_STEPS, DELETED_STRETCH_MIN,
+};
 use crate::tree::span::KeySpan;
 
-/// Steps after which the far bound follows. Taking each key would double their cost.
-const STEPS_PER_BOUND: u64 = 32;
+/// Entries after which the far bound follows. Taking each key would double their cost.
+const ENTRIES_PER_BOUND: u64 = 32;
 
 /// Keys of which most are dead.
 pub(super) struct DeadStretch {
@@ -31,10 +35,27 @@ impl DeadStretch {
 
     #[inline]
     pub(super) fn add_dead(&mut self, cursor: &RunCursor) {
-        self.dead += 1;
-        self.dead_in_memtables += u64::from(cursor.is_in_memtable());
-        if self.dead.is_multiple_of(STEPS_PER_BOUND) {
+        self.add_steps(cursor, 1);
+    }
+
+    #[inline]
+    fn add_steps(&mut self, cursor: &RunCursor, steps: u64) {
+        self.dead += steps;
+        self.dead_in_memtables += steps * u64::from(cursor.is_in_memtable());
+        if self.dead.is_multiple_of(steps * ENTRIES_PER_BOUND) {
             self.last = cursor.shared_key();
+        }
+    }
+
+    /// Counts the versions of a deleted key.
+    pub(super) fn add_deleted(&mut self, cursor: &RunCursor) {
+        self.add_steps(cursor, DELETED_KEY_STEPS);
+    }
+
+    /// Reports a stretch of deleted keys, if a compaction would let scans skip some of them.
+    pub(super) fn report_deleted(self, view: &SuperVersion) {
+        if self.dead >= DELETED_STRETCH_MIN * DELETED_KEY_STEPS {
+            self.report(view);
         }
     }
 

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_base::Timestamp;
 
 use super::cursor::RunCursor;
 use crate::Order;
@@ -80,6 +81,21 @@ impl MergingIter {
         let current = self.cursors.last();
         let reader = &mut self.scan.reader;
         Ok(current.map(|(source, cursor)| MergedEntry { cursor, source: *source, reader }))
+    }
+
+    /// Returns the cursor of the last entry, and that of the source whose entries come next.
+    pub(crate) fn nearest(&self) -> Option<(&RunCursor, Option<&RunCursor>)> {
+        let ((_, current), others) = self.cursors.split_last().filter(|_| self.has_started)?;
+        Some((current, others.last().map(|(_, next)| &**next)))
+    }
+
+    /// See [`Iter::deleted_until`](crate::Iter::deleted_until).
+    pub(crate) fn deleted_until(&self, ts: Timestamp) -> Option<&[u8]> {
+        let (current, next) = self.nearest()?;
+        let ScanState { span, order, .. } = &self.scan;
+        let (_, far_bound) = order.orient(&span.start, &span.end);
+        // A table knows only its own versions. Any entry of another source may revive a key.
+        current.in_table()?.deleted_until(ts, *order, next.map_or(far_bound, RunCursor::key))
     }
 
     /// Returns true if [`Self::seek`] may be called.

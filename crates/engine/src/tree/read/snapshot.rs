@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, Timestamp};
 
 use super::cursor::{RunCursor, StoredValue};
 use super::dead_stretch::DeadStretch;
@@ -13,7 +13,7 @@ use crate::limits::KEY_SIZE_MAX;
 use crate::tree::SeqNo;
 use crate::tree::error::{Result, damaged};
 use crate::tree::files::reader::BlockReader;
-use crate::tree::format::bloom::KeyHash;
+use crate::tree::format::bloom::{KeyHash, prefix};
 use crate::tree::format::table::ScanState;
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
@@ -40,7 +40,7 @@ impl TreeSnapshot {
         let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened };
         let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
         let entries = MergingIter::new(scan);
-        Box::new(TreeIter { entries, cf, rest: None, state, dead: None, snapshot })
+        Box::new(TreeIter { entries, cf, rest: None, state, dead: None, deleted: None, snapshot })
     }
 
     /// Returns the sequence numbers that are visible at a key. Tables count as zero.
@@ -156,6 +156,8 @@ struct TreeIter {
     rest: Option<KeySpan>,
     state: IterState,
     dead: Option<DeadStretch>,
+    /// Keys whose versions the reader has found to be deleted.
+    deleted: Option<DeadStretch>,
     /// Dropped after the cursors, which therefore are not the last owners of a table.
     snapshot: TreeSnapshot,
 }
@@ -260,11 +262,30 @@ impl Iter for TreeIter {
         })?;
         Ok(true)
     }
+
+    fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
+        let is_open = matches!(self.state, IterState::Open);
+        let (current, next) = self.entries.nearest().filter(|_| is_open)?;
+        if let Some(ended) = self.deleted.take_if(|_| passed <= 1) {
+            ended.report_deleted(&self.snapshot.view);
+        }
+        // No compaction helps while a key has a version in a memtable. In reverse that comes last.
+        let is_same_key = |it: &&RunCursor| prefix(it.key()) == prefix(current.key());
+        let newest = next.filter(|it| it.is_in_memtable()).filter(is_same_key).unwrap_or(current);
+        self.deleted.get_or_insert_with(|| DeadStretch::new(current)).add_deleted(newest);
+        let bound = self.entries.deleted_until(ts)?;
+        let bound = Some(bound).filter(|bound| prefix(bound) != prefix(current.key()))?;
+        let bound = bound.strip_prefix(&[self.cf.byte()]).filter(|bound| !bound.is_empty())?;
+        Some(Bytes::copy_from_slice(bound))
+    }
 }
 
 impl Drop for TreeIter {
     fn drop(&mut self) {
         self.entries.scan.reader.report(&self.snapshot.view.store);
+        if let Some(ended) = self.deleted.take() {
+            ended.report_deleted(&self.snapshot.view);
+        }
         if let Some(ended) = self.dead.take() {
             ended.report(&self.snapshot.view);
         }

@@ -7,6 +7,7 @@ use kiva_kv::{CommandContext, Refusal};
 use kiva_txn::FindDuplicates;
 use tempfile::TempDir;
 
+use super::changes::{pages, request};
 use super::*;
 
 const ID: UploadId = UploadId { name: [1; 16], region: 2, version: 5 };
@@ -49,7 +50,7 @@ pub(crate) fn import(store: &Store, commit_ts: u64, pairs: impl IntoIterator<Ite
 
 /// Imports one pair for a client that disconnects as soon as it is proposed. Returns false if the
 /// store's thread has answered even sooner.
-pub(crate) fn import_and_leave(store: &Store, commit_ts: u64, pair: Version) -> bool {
+fn import_and_leave(store: &Store, commit_ts: u64, pair: Version) -> bool {
     let (importer, _directory) = importer(store, u64::MAX);
     upload(&importer, commit_ts, [pair]).expect("a valid upload");
     let proposed = store.executor.stats().proposed;
@@ -196,4 +197,21 @@ fn a_feed_gets_an_import_above_its_position_and_fails_after_one_below() {
     assert_eq!(pages(&store, 0, elsewhere), [""]);
     assert_eq!(pages(&store, 0, request(27, 40)), ["m@28 ->2"], "a feed that is behind");
     assert_eq!(pages(&store, 0, request(40, 50)), [""], "and has caught up");
+}
+
+#[test]
+fn a_feed_learns_of_a_late_import_whose_client_has_disconnected() {
+    let has_left = |store: &Store| {
+        assert_eq!(pages(store, 0, request(0, 20)), [""]);
+        import_and_leave(store, 10, put("k", "imported"))
+    };
+    let store = std::iter::repeat_with(Store::new).find(has_left).expect("the attempts do not end");
+    // It follows the import in the log.
+    store.put("raw", "v");
+    let answer = pages(&store, 0, request(20, 30));
+    assert!(answer[0].contains("a bulk import has added versions"), "{answer:?}");
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ImportNotedByCaller => a_feed_learns_of_a_late_import_whose_client_has_disconnected,
 }

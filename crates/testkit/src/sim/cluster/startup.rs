@@ -200,7 +200,6 @@ impl SimCluster {
                 write_memory_max: config.command_memory_max,
                 read_memory_max: config.command_memory_max,
                 write_rate_min: config.write_rate_min,
-                skipped_deletes_min: 1,
                 ..kiva_kv::Options::new(seed)
             },
             agent: AgentOptions {

@@ -4,14 +4,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_base::Timestamp;
 
 use super::Sstable;
+use super::deleted::DeletedSince;
 use crate::Order;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::block::{Block, ValueKind};
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::encoding::ByteReader;
+use crate::tree::format::frame::FrameHandle;
 use crate::tree::span::KeySpan;
 
 /// Bytes of filters and indexes for each entry, roughly.
@@ -88,6 +91,31 @@ impl TableCursor {
         self.advance(scan)
     }
 
+    /// Returns the key up to which the blocks ahead are [deleted](super::deleted) at `ts`, but none
+    /// beyond `limit`. `None` if the current block is not. Reads nothing.
+    pub(crate) fn deleted_until<'a>(
+        &'a self,
+        ts: Timestamp,
+        order: Order,
+        limit: &'a [u8],
+    ) -> Option<&'a [u8]> {
+        let (_, table_bound) = order.orient(&self.table.span.start, &self.table.span.end);
+        let limit = nearer(order, limit, table_bound);
+        let is_deleted = |entry: &[u8], handles| {
+            let mut fields = ByteReader(entry);
+            (0..handles).all(|_| FrameHandle::decode(&mut fields).is_some())
+                && DeletedSince::decode(&mut fields).holds_at(ts)
+        };
+        let index = self.blocks.index.as_ref()?;
+        if !is_deleted(index.block.value(index.current(order)).1, 1) {
+            return None;
+        }
+        let bound = index
+            .bound_ahead(order, limit, |entry| is_deleted(entry, 1))
+            .or_else(|| self.blocks.top.bound_ahead(order, limit, |entry| is_deleted(entry, 2)));
+        Some(bound.map_or(limit, |bound| nearer(order, bound, limit)))
+    }
+
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         self.data.block.key(self.position)
@@ -161,6 +189,35 @@ impl BlockRange {
         range
     }
 
+    /// Returns the position that [`Self::next`] has returned last.
+    fn current(&self, order: Order) -> usize {
+        match order {
+            Order::Forward => self.positions.start - 1,
+            Order::Reverse => self.positions.end,
+        }
+    }
+
+    /// Returns the key at which the first entry of an index begins, in the order of the scan, that
+    /// is not skipped or lies beyond `limit`. `None` if all after the current one are skipped.
+    fn bound_ahead(
+        &self,
+        order: Order,
+        limit: &[u8],
+        is_skipped: impl Fn(&[u8]) -> bool,
+    ) -> Option<&[u8]> {
+        let block = &*self.block;
+        let stops = |position| !is_skipped(block.value(position).1);
+        let current = self.current(order);
+        // An index has last keys.
+        let found = match order {
+            Order::Forward => {
+                (current..block.count() - 1).find(|at| stops(at + 1) || block.key(*at) >= limit)
+            }
+            Order::Reverse => (0..current).rfind(|at| stops(*at) || block.key(*at) <= limit),
+        };
+        found.map(|position| block.key(position))
+    }
+
     /// Drops the entries below a key. Returns false if none remain.
     fn skip_below(&mut self, key: &[u8]) -> bool {
         let Range { start, end } = self.positions;
@@ -175,5 +232,13 @@ impl BlockRange {
             Order::Forward => self.positions.next(),
             Order::Reverse => self.positions.next_back(),
         }
+    }
+}
+
+/// Returns the key that a scan reaches first.
+fn nearer<'a>(order: Order, one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
+    match order {
+        Order::Forward => one.min(other),
+        Order::Reverse => one.max(other),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
 
+use super::deleted::DeletedCollector;
 use super::stats::{ExpiryCounter, TableStats};
 use super::{Sstable, TableTotals};
 use crate::limits::{BLOCK_SIZE, PARTITION_BLOCKS};
@@ -39,6 +40,7 @@ pub(crate) struct TableWriter {
     pointer: Vec<u8>,
     /// `None` if no pair of the engine expires.
     expiries: Option<ExpiryCounter>,
+    deleted: DeletedCollector,
 }
 
 impl TableWriter {
@@ -64,6 +66,7 @@ impl TableWriter {
             blob_compression,
             pointer: Vec::new(),
             expiries: store.options.now().map(|_| ExpiryCounter::default()),
+            deleted: DeletedCollector::default(),
         })
     }
 
@@ -171,6 +174,7 @@ impl TableWriter {
             self.hashes.push(hash);
         }
         self.totals.entries += 1;
+        self.deleted.add(self.store.options.compaction_filter.as_deref(), key, (kind, value));
         self.data.add(key, kind, value);
         if self.data.is_full() {
             self.finish_block()?;
@@ -190,6 +194,7 @@ impl TableWriter {
                 self.file.skip_compression();
             }
             self.data.finish(|block| self.file.append(block))?.encode(&mut handle);
+            self.deleted.finish_block(&mut handle);
             self.index.add(self.data.last_key(), ValueKind::Inline, &handle);
         }
         Ok(())
@@ -201,6 +206,7 @@ impl TableWriter {
             self.index.finish(|block| self.file.append(block))?.encode(&mut handles);
             self.file.append(&bloom::build(&self.hashes))?.encode(&mut handles);
             self.hashes.clear();
+            self.deleted.finish_partition(&mut handles);
             self.top.add(self.data.last_key(), ValueKind::Inline, &handles);
         }
         Ok(())

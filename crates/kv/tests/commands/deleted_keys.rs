@@ -1,0 +1,174 @@
+//! Scans of the tree skip deleted keys, and return what they would without that.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use kiva_base::api_version::ApiVersion;
+use kiva_base::{Key, KeyRange, Timestamp, split_mix};
+use kiva_engine::memory::MemoryEngine;
+use kiva_engine::tree::{Options, TreeEngine, TreeStep};
+use kiva_engine::{Cf, Engine, Order, WriteBatch};
+use kiva_kv::GcCompactionFilter;
+use kiva_txn::write::{Write, WriteKind};
+use kiva_txn::{MutationOp, Pair, ReadRules, Scan, ScanStream};
+use tempfile::TempDir;
+
+use crate::requests::prewrite;
+
+const ORDERS: [Order; 2] = [Order::Forward, Order::Reverse];
+
+fn open_tree(table_bytes: u64) -> (TreeEngine, TempDir) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V1));
+    let options = Options { table_bytes, compaction_filter: Some(filter), ..Options::default() };
+    let tree = TreeEngine::open_stepped(directory.path(), options).expect("it is empty");
+    tree.upgrade_format().expect("the disk works");
+    (tree, directory)
+}
+
+fn name(number: u64) -> String {
+    format!("item{number:05}")
+}
+
+fn key(number: u64) -> Key {
+    name(number).into()
+}
+
+fn record_key(number: u64, ts: u64) -> Vec<u8> {
+    key(number).encode().append_ts(Timestamp(ts))
+}
+
+fn versions(numbers: Range<u64>, kind: WriteKind, ts: u64, value_size: usize) -> WriteBatch {
+    let value = (kind == WriteKind::Put).then(|| vec![ts as u8; value_size].into());
+    let record = Write::new(kind, Timestamp(ts - 1), value).encode();
+    let mut batch = WriteBatch::new();
+    for number in numbers {
+        batch.put(Cf::Write, &record_key(number, ts), &record);
+    }
+    batch
+}
+
+fn scan(engine: &dyn Engine, request: &Scan) -> Vec<Pair> {
+    let pairs = kiva_txn::scan(&*engine.snapshot(), request, &KeyRange::ALL, &ReadRules::default());
+    pairs.expect("the disk works").expect("locks are pairs")
+}
+
+/// Reads the first key as a SQL plan does, and lets the engine react. Also returns the number of
+/// blocks that this has read.
+fn first_key(tree: &TreeEngine, order: Order, version: u64) -> (Option<Key>, u64) {
+    let before = tree.stats().data_blocks_read;
+    let request = Scan { order, version: Timestamp(version), ..Scan::default() };
+    let mut pairs = Vec::new();
+    ScanStream::open(&*tree.snapshot(), &request, &KeyRange::ALL, &ReadRules::default())
+        .and_then(|mut stream| stream.read(1, usize::MAX, &mut pairs))
+        .expect("the disk works")
+        .expect("there is no lock");
+    let blocks = tree.stats().data_blocks_read - before;
+    for step in [TreeStep::ServeReports, TreeStep::Flush] {
+        tree.step(step).expect("the disk works");
+    }
+    (pairs.pop().map(|(key, _)| Key(key)), blocks)
+}
+
+#[test]
+fn scans_soon_skip_deleted_keys_in_both_directions_and_the_engine_comes_to_rest() {
+    const COUNT: u64 = 10_000;
+    for (order, deleted, live) in
+        [(Order::Forward, 0..COUNT, COUNT), (Order::Reverse, 1..COUNT + 1, 0)]
+    {
+        let (tree, _directory) = open_tree(64 << 20);
+        tree.write(&versions(0..COUNT + 1, WriteKind::Put, 10, 100)).unwrap();
+        tree.compact().unwrap();
+        tree.write(&versions(deleted, WriteKind::Delete, 20, 0)).unwrap();
+        let blocks = Vec::from_iter((0..100).map(|_| {
+            let (first, blocks) = first_key(&tree, order, 30);
+            assert_eq!(first, Some(key(live)));
+            blocks
+        }));
+        assert!(blocks[0] > 300 && blocks[30..].iter().all(|it| *it <= 6), "{blocks:?}");
+        assert_eq!((tree.stats().flushes, tree.stats().compactions), (2, 2));
+    }
+}
+
+#[test]
+fn a_reader_that_is_older_than_the_keys_causes_no_compaction() {
+    let (tree, _directory) = open_tree(64 << 20);
+    tree.write(&versions(0..10_000, WriteKind::Put, 10, 1)).unwrap();
+    tree.compact().unwrap();
+    for order in ORDERS.repeat(8) {
+        assert_eq!(first_key(&tree, order, 5).0, None);
+    }
+    assert_eq!(tree.stats().compactions, 1);
+}
+
+/// Changes come at any timestamp, as imports do. Single records and ranges are removed, so that
+/// older versions reappear.
+#[test]
+fn scans_of_the_tree_equal_those_of_a_map() {
+    const KEYS: u64 = 1_500;
+    for seed in 0..8 {
+        let mut state = seed;
+        let mut draw = |bound: u64| split_mix::next(&mut state) % bound;
+        let (tree, _directory) = open_tree([64 << 10, 64 << 20][seed as usize % 2]);
+        let map = MemoryEngine::new();
+        let write = |batch: &WriteBatch| tree.write(batch).and(map.write(batch)).unwrap();
+        write(&versions(0..KEYS, WriteKind::Put, 10, 500));
+        write(&versions(0..KEYS, WriteKind::Delete, 20, 0));
+        tree.compact().unwrap();
+        for round in 0..24 {
+            let first = draw(KEYS);
+            let ts = 5 * (1 + draw(8));
+            let mut batch = WriteBatch::new();
+            match draw(8) {
+                0 | 1 => batch = versions(first..first + 1, WriteKind::Put, ts, 500),
+                2 => batch = versions(first..first + draw(500), WriteKind::Delete, ts, 0),
+                3 => batch = versions(first..first + draw(50), WriteKind::Lock, ts, 0),
+                4 => batch.delete(Cf::Write, &record_key(first, 20)),
+                5 => {
+                    let end = record_key(first + 1 + draw(20), 15);
+                    let range = KeyRange::new(record_key(first, ts), end).unwrap();
+                    batch.delete_range(Cf::Write, &range);
+                }
+                6 => {
+                    // A lock without records, right before a key that may have a value.
+                    write(&versions(first + 1..first + 2, WriteKind::Put, ts, 500));
+                    let lock = prewrite(&[(&(name(first) + "+"), MutationOp::Delete)], 25);
+                    batch =
+                        kiva_txn::prewrite(&*map.snapshot(), &lock, Timestamp::ZERO).unwrap().batch;
+                }
+                _ => tree.compact().unwrap(),
+            }
+            write(&batch);
+            if draw(3) == 0 {
+                tree.flush().unwrap();
+            }
+            for order in ORDERS {
+                let request = Scan {
+                    start: key(draw(KEYS / 4)),
+                    end: key(KEYS - draw(KEYS / 4)),
+                    version: Timestamp(17 + draw(30)),
+                    limit: 100,
+                    order,
+                    ..Scan::default()
+                };
+                let is_equal = scan(&tree, &request) == scan(&map, &request);
+                assert!(is_equal, "seed {seed}, round {round}: {request:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_older_snapshot_still_has_the_keys_that_were_deleted_later() {
+    let (tree, _directory) = open_tree(64 << 20);
+    tree.write(&versions(0..1_000, WriteKind::Put, 10, 100)).unwrap();
+    tree.write(&versions(0..500, WriteKind::Delete, 20, 0)).unwrap();
+    tree.write(&versions(500..1_000, WriteKind::Delete, 30, 0)).unwrap();
+    tree.flush().unwrap();
+    let firsts = [19, 20, 29, 30].map(|version| first_key(&tree, Order::Forward, version).0);
+    assert_eq!(firsts, [Some(key(0)), Some(key(500)), Some(key(500)), None]);
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::ScanSkipsLaterDeletes => an_older_snapshot_still_has_the_keys_that_were_deleted_later,
+}
