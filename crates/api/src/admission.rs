@@ -25,15 +25,11 @@
 //! quota of `raftstore`. That quota exceeds the limit on writes here, so transaction control
 //! commands always fit.
 
-mod queue;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use kiva_base::RegionError;
-
-use queue::MemoryQueue;
-pub use queue::MemoryWait;
+use kiva_base::byte_queue::{ByteLimit, BytePermit, ByteQueue};
+use kiva_base::{Clock, RegionError};
 
 /// Most point reads in flight. They take microseconds, unless a region has no confirmed leader;
 /// then they wait and take a few kilobytes each.
@@ -85,9 +81,7 @@ struct ClassUsage {
     name: &'static str,
     commands: AtomicUsize,
     commands_max: usize,
-    bytes: AtomicUsize,
-    bytes_max: usize,
-    queue: MemoryQueue,
+    memory: ByteQueue,
 }
 
 /// Permit of an admitted command, released on drop.
@@ -95,7 +89,7 @@ struct ClassUsage {
 pub struct AdmissionPermit {
     shared: Arc<Shared>,
     class: AdmissionClass,
-    bytes: usize,
+    memory: BytePermit,
     /// False for memory that belongs to no running command.
     is_command: bool,
 }
@@ -108,9 +102,7 @@ impl Admission {
             name,
             commands: AtomicUsize::new(0),
             commands_max,
-            bytes: AtomicUsize::new(0),
-            bytes_max,
-            queue: MemoryQueue::default(),
+            memory: ByteQueue::new(ByteLimit::Soft(bytes_max)),
         };
         let classes = [
             usage("point reads", POINT_READS_MAX, read_memory_max / 2),
@@ -143,7 +135,12 @@ impl Admission {
     }
 
     fn permit(&self, class: AdmissionClass, is_command: bool) -> AdmissionPermit {
-        AdmissionPermit { shared: self.shared.clone(), class, bytes: 0, is_command }
+        AdmissionPermit {
+            shared: self.shared.clone(),
+            class,
+            memory: BytePermit::default(),
+            is_command,
+        }
     }
 
     /// Counts a rejection by a limit of the caller, and returns its error.
@@ -158,12 +155,12 @@ impl Admission {
 
     /// Returns the memory that a class takes.
     pub fn bytes(&self, class: AdmissionClass) -> usize {
-        self.shared.classes[class as usize].bytes.load(Ordering::Relaxed)
+        self.shared.classes[class as usize].memory.used()
     }
 
     /// Returns the memory limit of a class.
     pub fn bytes_max(&self, class: AdmissionClass) -> usize {
-        self.shared.classes[class as usize].bytes_max
+        self.shared.classes[class as usize].memory.limit()
     }
 
     /// Returns true if the commands of a class have reached their memory limit.
@@ -191,7 +188,7 @@ impl Shared {
 
 impl ClassUsage {
     fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::SeqCst) >= self.bytes_max
+        self.memory.used() >= self.memory.limit()
     }
 }
 
@@ -199,8 +196,7 @@ impl AdmissionPermit {
     /// Adds bytes to the command until it is answered.
     pub fn add(&mut self, bytes: usize) {
         if bytes > 0 {
-            self.usage().bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.bytes += bytes;
+            self.memory.merge(self.usage().memory.track(bytes));
         }
     }
 
@@ -210,14 +206,24 @@ impl AdmissionPermit {
     }
 
     /// Queues the command until its class has memory, and then adds `bytes`. Rejects it if those
-    /// that wait have as many bytes as the class may take.
-    pub fn wait_for_memory(&mut self, bytes: usize) -> Result<MemoryWait<'_>, RegionError> {
-        MemoryWait::join(self, bytes)
+    /// that wait have as many bytes as the class may take, or if the queue stalls.
+    pub async fn wait_for_memory(
+        &mut self,
+        bytes: usize,
+        clock: &dyn Clock,
+    ) -> Result<(), RegionError> {
+        let ClassUsage { name, memory, .. } = self.usage();
+        if let Some(waiting) = memory.full_backlog().filter(|_| bytes > 0) {
+            return Err(self.shared.reject(format!("{waiting} bytes of {name} wait for memory")));
+        }
+        let taken = memory.take(bytes).unless_stalled(clock).await.ok_or_else(|| self.reject())?;
+        self.memory.merge(taken);
+        Ok(())
     }
 
     /// Counts a rejection for lack of memory, and returns its error.
     pub fn reject(&self) -> RegionError {
-        let bytes = self.usage().bytes.load(Ordering::Relaxed);
+        let bytes = self.usage().memory.used();
         self.shared.reject(format!("{} take {bytes} bytes", self.usage().name))
     }
 
@@ -231,21 +237,11 @@ impl Drop for AdmissionPermit {
         if self.is_command {
             self.usage().commands.fetch_sub(1, Ordering::Relaxed);
         }
-        if self.bytes > 0 {
-            // Sequentially consistent: a command that begins to wait sees the memory, or is woken.
-            self.usage().bytes.fetch_sub(self.bytes, Ordering::SeqCst);
-            if self.usage().queue.is_used() {
-                self.usage().serve_waiting();
-            }
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::Pin;
-    use std::task::{Context, Waker};
-
     use super::*;
 
     #[test]
@@ -301,24 +297,5 @@ mod tests {
         let [first, second] = reads;
         drop(first);
         assert!(!second.is_class_full());
-    }
-
-    #[test]
-    fn a_wait_that_is_never_polled_holds_up_no_other_and_leaks_nothing() {
-        const CLASS: AdmissionClass = AdmissionClass::Write;
-        let admission = Admission::new(100, 100);
-        let running = admission.track(CLASS, 100);
-        let mut permits = [(); 3].map(|()| admission.admit(CLASS).expect("room"));
-        let [paused, cancelled, mut last] =
-            permits.each_mut().map(|permit| permit.wait_for_memory(30).expect("room to wait"));
-        let mut context = Context::from_waker(Waker::noop());
-        assert!(Pin::new(&mut last).poll(&mut context).is_pending());
-        drop(cancelled);
-        drop(running);
-        assert!(Pin::new(&mut last).poll(&mut context).is_ready());
-        drop((paused, last));
-        assert_eq!(admission.bytes(CLASS), 60);
-        drop(permits);
-        assert_eq!(admission.bytes(CLASS), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Types shared by all crates: ids, keys, timestamps, regions, errors, encodings, clocks.
 //!
-//! This crate does no I/O, never waits, and depends on no other layer. A type belongs here when at
+//! This crate does no I/O, never blocks, and depends on no other layer. A type belongs here when at
 //! least two crates need it that may not import each other.
 //!
 //! | module | contents |
@@ -16,6 +16,7 @@
 //! | [`deadlock`] | detection of deadlocks |
 //! | [`codec`] | order-preserving encodings of numbers and byte strings |
 //! | [`clock`] | the only source of time and of timers |
+//! | [`byte_queue`] | budgets of memory, and the wait for them |
 //! | [`map`] | hash maps with a deterministic order |
 //! | [`split_mix`] | seeded random numbers |
 //! | [`fixtures`] | peers and regions for tests |
@@ -23,6 +24,7 @@
 
 pub mod address;
 pub mod api_version;
+pub mod byte_queue;
 pub mod clock;
 pub mod codec;
 pub mod deadlock;

@@ -80,10 +80,6 @@ pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// the client backs off: it must not time out with an unknown outcome.
 pub const FLOW_CONTROL_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Longest time in which no waiting command of a class gets memory, before they are refused. Large
-/// writes and responses release theirs in milliseconds, unless a disk or a client has stopped.
-pub const MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
-
 /// Largest distance in milliseconds by which a request's timestamp may be ahead of the scheduler.
 /// The request is held that long, which covers the error of a synchronised clock many times.
 pub const TIMESTAMP_AHEAD_MS: u64 = 1_000;

@@ -16,15 +16,8 @@ use crate::MetricsText;
 const SAMPLE_INTERVAL: u8 = 251;
 
 /// Labels, in the order of [`StoreLock`].
-const NAMES: [&str; 7] = [
-    "log",
-    "latches",
-    "proposal_quota",
-    "flow_control",
-    "leader_regions",
-    "async_commits",
-    "recent_commits",
-];
+const NAMES: [&str; 6] =
+    ["log", "latches", "flow_control", "leader_regions", "async_commits", "recent_commits"];
 
 /// Sampled nanoseconds by lock, for the whole process.
 static HELD_NS: [AtomicI64; NAMES.len()] = [const { AtomicI64::new(0) }; NAMES.len()];
@@ -41,8 +34,6 @@ pub enum StoreLock {
     Log,
     /// Queues of the latches.
     Latches,
-    /// Bytes of pending proposals.
-    ProposalQuota,
     /// Write throttle.
     FlowControl,
     /// Regions of the concurrency manager.

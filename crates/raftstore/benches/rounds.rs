@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use futures_channel::oneshot;
+use kiva_base::byte_queue::BytePermit;
 use kiva_base::{
     Clock, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
 };
@@ -28,7 +29,6 @@ use kiva_raftstore::meta;
 use kiva_raftstore::open::{self, LoopPair};
 use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::{ProposalError, WriteProposal};
-use kiva_raftstore::proposal_quota::QuotaPermit;
 use kiva_raftstore::read_delegate::PeerInfo;
 use null_disk::NullDisk;
 
@@ -160,7 +160,7 @@ impl Subject {
                 guard: Box::new(()),
                 waiter: Some(waiter),
                 log_waiter: None,
-                permit: QuotaPermit::default(),
+                permit: BytePermit::default(),
             };
             messages.push(StoreMsg::Propose(standing.region.id, write));
             answers.push(answer);

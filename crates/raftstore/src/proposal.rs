@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use futures_channel::oneshot;
+use kiva_base::byte_queue::BytePermit;
 use kiva_base::{RaftTerm, RegionError, Timestamp};
 use kiva_engine::WriteBatch;
 use kiva_raft::{EntryId, Index};
 use smallvec::SmallVec;
 
 use crate::flaw::{StoreFlaw, StoreFlaws};
-use crate::proposal_quota::QuotaPermit;
 
 /// Resources that a proposal holds independently of its caller, such as latches and in-memory
 /// locks. Dropped when the proposal is applied, or can never be.
@@ -70,7 +70,7 @@ pub struct WriteProposal {
     /// Receives success once the entry is in the leader's log, or else the outcome.
     pub log_waiter: Option<Waiter>,
     /// Memory reserved for the write.
-    pub permit: QuotaPermit,
+    pub permit: BytePermit,
 }
 
 impl WriteProposal {
@@ -99,13 +99,13 @@ pub struct Completion {
     waiter: Option<Waiter>,
     log_waiter: Option<Waiter>,
     guard: Guard,
-    permit: QuotaPermit,
+    permit: BytePermit,
 }
 
 impl Completion {
     /// Creates a completion without a memory reservation.
     pub(crate) fn new(waiter: Waiter, guard: Guard) -> Self {
-        Self { waiter: Some(waiter), log_waiter: None, guard, permit: QuotaPermit::default() }
+        Self { waiter: Some(waiter), log_waiter: None, guard, permit: BytePermit::default() }
     }
 
     /// Releases the resources and then answers the waiter, whose next request finds them released.

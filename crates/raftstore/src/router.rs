@@ -617,7 +617,7 @@ impl Replica {
     ) -> Result<(), ProposalError> {
         let permit = match self.shared.quota.try_acquire(&batch) {
             Some(permit) => permit,
-            None => Box::pin(self.shared.quota.acquire(&batch)).await?,
+            None => Box::pin(self.shared.quota.acquire(&batch, &*self.shared.clock)).await?,
         };
         let (waiter, answer) = oneshot::channel();
         let [log_waiter, waiter] = waiters(waiter);

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use kiva_base::clock::with_timeout;
+use kiva_base::byte_queue::{ByteLimit, BytePermit, ByteQueue};
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::memory::call::CallMemory;
 use kiva_txn_service::{SeenCommits, TxnError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{CALL_MEMORY, MEMORY_WAIT_MAX, WATCHES_MAX};
+use crate::limits::{CALL_MEMORY, WATCHES_MAX};
 
 /// Context of a call, from the port that has received it.
 pub(crate) struct CallOrigin {
@@ -36,10 +36,7 @@ pub(crate) struct ServerLimits {
 }
 
 /// Memory for calls in progress.
-pub(crate) struct CallBudget {
-    free: Arc<Semaphore>,
-    size: u32,
-}
+pub(crate) struct CallBudget(ByteQueue);
 
 impl ServerLimits {
     pub(crate) fn new(memory: usize) -> Self {
@@ -64,8 +61,7 @@ impl ServerLimits {
 
 impl CallBudget {
     fn new(size: usize) -> Self {
-        let size = u32::try_from(size).unwrap_or(u32::MAX);
-        Self { free: Arc::new(Semaphore::new(size as usize)), size }
+        Self(ByteQueue::new(ByteLimit::Hard(size)))
     }
 
     /// Waits for the memory of a request of `size` bytes, and moves the request here from the
@@ -75,12 +71,10 @@ impl CallBudget {
         &self,
         origin: &CallOrigin,
         size: usize,
-    ) -> Result<OwnedSemaphorePermit, TxnError> {
-        let size = u32::try_from(size + CALL_MEMORY).unwrap_or(u32::MAX).min(self.size);
-        let turn = self.free.clone().acquire_many_owned(size);
-        let Some(Ok(permit)) = with_timeout(&SystemClock, MEMORY_WAIT_MAX, turn).await else {
-            return Err(TxnError::Unavailable("the server is busy: try again".into()));
-        };
+    ) -> Result<BytePermit, TxnError> {
+        let permit = self.0.take(size + CALL_MEMORY).unless_stalled(&SystemClock).await;
+        let permit =
+            permit.ok_or_else(|| TxnError::Unavailable("the server is busy: try again".into()))?;
         if let Some(memory) = &origin.memory {
             memory.release_messages();
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kiva_base::byte_queue::{MEMORY_STALL_MAX, PROGRESS_INTERVAL};
 use kiva_kv::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use kiva_server_rpc::limits::{RESPONSE_SIZE_MAX, STORE_WAIT_MAX};
 use kiva_txn_service::limits::GET_SIZE_MAX;
@@ -11,10 +12,6 @@ pub(crate) const BOUND_SIZE_MAX: usize = KEY_SIZE_MAX + 1;
 
 /// Memory of a read or a commit in progress in bytes, besides its request: futures and buffers.
 pub(crate) const CALL_MEMORY: usize = 16 * 1024;
-
-/// Longest wait of a call for memory. Meanwhile it holds memory of the port, which the calls in
-/// progress may need to reach this store, so it gives up before they do.
-pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Most watches of a server. Each polls the scheduler and the stores ten times a second.
 pub const WATCHES_MAX: usize = 256;
@@ -40,7 +37,11 @@ pub(crate) const PARSER_MESSAGE_CHARS_MAX: usize = 300;
 
 const _: () = assert!(KEY_SIZE_MAX + VALUE_SIZE_MAX <= GET_SIZE_MAX);
 const _: () = assert!(2 * GET_SIZE_MAX <= RESPONSE_SIZE_MAX);
-const _: () = assert!(MEMORY_WAIT_MAX.as_millis() < STORE_WAIT_MAX.as_millis());
+// A call that waits for memory holds that of the port, which the calls in progress may need to
+// reach this store. So it gives up before they do.
+const _: () = assert!(
+    MEMORY_STALL_MAX.as_millis() + PROGRESS_INTERVAL.as_millis() < STORE_WAIT_MAX.as_millis()
+);
 
 /// Longest wait of a shutdown for the cleanups of transactions. Their locks have expired by then.
 pub const CLEANUP_WAIT_MAX: Duration = Duration::from_secs(3);

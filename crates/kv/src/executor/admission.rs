@@ -1,12 +1,10 @@
 //! Admission of commands, which wait for memory for as long as others get theirs.
 
-use futures_util::future::{Either, select};
 use kiva_base::RegionError;
 
 use super::Shared;
 use crate::admission::{AdmissionClass, AdmissionPermit};
 use crate::command::CommandContext;
-use crate::limits::MEMORY_STALL_MAX;
 
 impl Shared {
     /// Admits a command with this many bytes.
@@ -32,17 +30,6 @@ impl Shared {
         permit: &mut AdmissionPermit,
         bytes: usize,
     ) -> Result<(), RegionError> {
-        let mut wait = permit.wait_for_memory(bytes)?;
-        loop {
-            let turn = select(&mut wait, self.clock.sleep(MEMORY_STALL_MAX));
-            if let Either::Left(_) = self.with_deadline(ctx, turn).await? {
-                return Ok(());
-            }
-            if !wait.has_progressed() {
-                break;
-            }
-        }
-        drop(wait);
-        Err(permit.reject())
+        self.with_deadline(ctx, permit.wait_for_memory(bytes, &*self.clock)).await?
     }
 }

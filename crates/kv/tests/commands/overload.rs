@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
+use kiva_base::byte_queue::MEMORY_STALL_MAX;
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
 use kiva_kv::admission::AdmissionClass;
-use kiva_kv::limits::{LONG_READS_MAX, MEMORY_STALL_MAX};
+use kiva_kv::limits::LONG_READS_MAX;
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_testkit::stepped::{SLOW_FROM, ThreadedStore as Store};

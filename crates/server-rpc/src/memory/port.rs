@@ -61,8 +61,8 @@ pub(crate) struct ClientLimits {
 /// Memory of requests. A request takes that for its message first, and that for its decoded fields
 /// second. With a single limit, the requests that have filled it could all wait for more.
 pub(crate) struct RequestLimits {
-    pub(crate) messages: Arc<PortQueue>,
-    pub(crate) fields: Arc<PortQueue>,
+    pub(crate) messages: PortQueue,
+    pub(crate) fields: PortQueue,
 }
 
 /// Bytes of all connections, and their limit.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures_channel::oneshot;
+use kiva_base::byte_queue::BytePermit;
 use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId};
 use kiva_engine::{Cf, Engine, EngineError, WriteBatch};
 use kiva_raft::{Body, Message, NodeId, Term};
 use kiva_raftstore::meta;
 use kiva_raftstore::proposal::{Guard, ProposalError, WriteProposal};
-use kiva_raftstore::proposal_quota::QuotaPermit;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{RequestContext, Router};
 use kiva_raftstore::transport::{Content, Envelope};
@@ -87,7 +87,7 @@ pub fn proposal(term: RaftTerm, batch: WriteBatch, guard: Guard) -> (WritePropos
         guard,
         waiter: Some(waiter),
         log_waiter: None,
-        permit: QuotaPermit::default(),
+        permit: BytePermit::default(),
     };
     (write, answer)
 }
