@@ -29,12 +29,12 @@ use crate::changes::recent_commits::RecentCommits;
 use crate::future_ts::FutureTsCheck;
 use crate::gc_hints::GcHints;
 use crate::limits::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
-use crate::lock_wait::LockWaitQueues;
 use crate::max_ts::MaxTs;
 use crate::memory_locks::{MemoryLocks, changes_only_pessimistic_locks};
 use crate::orphans::Orphans;
 use crate::safe_ts::{LockScanId, OldestLocks};
 use crate::txn_status_cache::TxnStatusCache;
+use crate::wait_table::WaitTable;
 
 /// In-memory state of the regions led by this store. Clones share it.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ struct Shared {
     max_ts: MaxTs,
     future_ts: FutureTsCheck,
     gc_hints: GcHints,
-    lock_waits: LockWaitQueues,
+    wait_table: WaitTable,
     in_flight: InFlightWrites,
     /// Number of in-memory locks in all regions. Mostly zero, which saves taking the mutex.
     memory_lock_count: AtomicUsize,
@@ -91,7 +91,7 @@ impl ConcurrencyManager {
             max_ts: MaxTs::default(),
             future_ts,
             gc_hints: GcHints::default(),
-            lock_waits: LockWaitQueues::default(),
+            wait_table: WaitTable::default(),
             in_flight: InFlightWrites::default(),
             memory_lock_count: AtomicUsize::new(0),
             txn_status_cache: TxnStatusCache::default(),
@@ -222,8 +222,8 @@ impl ConcurrencyManager {
     }
 
     /// Returns the wait queues for locks.
-    pub(crate) fn lock_waits(&self) -> &LockWaitQueues {
-        &self.shared.lock_waits
+    pub(crate) fn wait_table(&self) -> &WaitTable {
+        &self.shared.wait_table
     }
 
     /// Handles the removal of a range from a region, which no log entry reports.
@@ -302,7 +302,7 @@ impl ConcurrencyManager {
         });
         drop(all);
         if is_applied {
-            self.lock_waits().apply(region, &Bytes::copy_from_slice(batch.as_bytes()));
+            self.wait_table().apply(region, &Bytes::copy_from_slice(batch.as_bytes()));
         }
         Ok(is_applied)
     }
@@ -391,7 +391,7 @@ impl RegionObserver for ConcurrencyManager {
             RegionEvent::BecameFollower { region } | RegionEvent::Destroyed { region } => {
                 let last = self.leader_regions().remove(&region);
                 self.drop_memory_locks(last);
-                self.lock_waits().on_leadership_lost(region);
+                self.wait_table().on_leadership_lost(region);
             }
             // Some of the tracked locks now belong to another region, or are rolled back.
             RegionEvent::Shrunk { region, version }
@@ -404,7 +404,7 @@ impl RegionObserver for ConcurrencyManager {
                         *locks = MemoryLocks::default()
                     });
                 }
-                self.lock_waits().on_leadership_lost(region);
+                self.wait_table().on_leadership_lost(region);
             }
             // The merged keys were led by another store, which may have served reads at any
             // timestamp.
@@ -424,7 +424,7 @@ impl RegionObserver for ConcurrencyManager {
                         self.update_counted(&mut leader.memory_locks, |locks| locks.apply(batch));
                     }
                 }
-                self.lock_waits().apply(region, batch);
+                self.wait_table().apply(region, batch);
             }
         }
     }

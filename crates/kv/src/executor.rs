@@ -63,8 +63,8 @@ use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
 use crate::range_journal::RangeJournalPort;
-use crate::reservations::Reservations;
 use crate::slow_query_log::{SlowQuery, SlowQueryLog};
+use crate::wait_table::reservations::Reservations;
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -230,12 +230,12 @@ impl Executor {
 
     /// Returns the lock waits of this store, for deadlock detection.
     pub fn lock_waits(&self) -> Vec<WaitFor> {
-        self.shared.concurrency.lock_waits().all()
+        self.shared.concurrency.wait_table().all()
     }
 
     /// Ends the last wait of a deadlock that spans several stores.
     pub fn break_deadlock(&self, deadlock: Vec<WaitFor>) {
-        self.shared.concurrency.lock_waits().break_deadlock(deadlock);
+        self.shared.concurrency.wait_table().break_deadlock(deadlock);
     }
 
     /// Returns the router to the replicas.

@@ -64,7 +64,6 @@ pub mod gc_hints;
 pub mod import;
 pub mod latch;
 pub mod limits;
-mod lock_wait;
 pub mod manual_compaction;
 pub mod max_ts;
 mod memory_locks;
@@ -73,13 +72,13 @@ pub mod options;
 pub mod orphans;
 pub mod range_journal;
 pub mod raw;
-mod reservations;
 pub mod safe_ts;
 mod salvage;
 mod slow_query_log;
 pub mod split;
 pub mod txn;
 pub mod txn_status_cache;
+mod wait_table;
 
 pub use command::{
     Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,

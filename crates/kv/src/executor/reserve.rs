@@ -1,4 +1,4 @@
-//! Request path of [reservations](crate::reservations), and the wait of writers for them.
+//! Request path of [reservations](crate::wait_table::reservations), and the wait of writers for them.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::command::{Command, CommandContext, KeyAccess, KeyVisitor};
 use crate::error::{Error, Refusal};
 use crate::limits::LOCK_WAIT_MAX;
 use crate::metrics::CommandStage;
-use crate::reservations::{Footprint, ReservationWait, Turn};
+use crate::wait_table::reservations::{Footprint, ReservationWait, Turn};
 
 /// Place in the queue, which ends with its request unless it was granted. It need not be kept: the
 /// age puts the next request at the same place.

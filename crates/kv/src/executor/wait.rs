@@ -11,9 +11,9 @@ use super::Shared;
 use crate::admission::{AdmissionClass, AdmissionPermit};
 use crate::command::{CommandContext, LockRequest, WriteCommand};
 use crate::limits::COMMIT_WAIT_MAX;
-use crate::lock_wait::{LockWaitHandle, LockWaitRequest, OlderWaiter};
 use crate::metrics::CommandStage;
 use crate::slow_query_log::CommandTimer;
+use crate::wait_table::{LockWaitRequest, OlderWaiter, WaitHandle};
 
 /// Reason why an attempt of a write has not ended it.
 pub(super) enum Blocker {
@@ -39,7 +39,7 @@ pub(super) struct WriteWaiter<'a> {
     commit_deadline: Option<Moment>,
     /// Kept through the next attempt. Dropping it wakes the next waiter, so under a new lock the
     /// waiters would wake each other without end.
-    place: Option<LockWaitHandle>,
+    place: Option<WaitHandle>,
     has_met_rival: bool,
 }
 
@@ -88,7 +88,7 @@ impl<'a> WriteWaiter<'a> {
         let request = command.lock_request()?;
         let refusal = (request.refusal_of)(reply);
         let now = self.shared.clock.now();
-        let queues = self.shared.concurrency.lock_waits();
+        let queues = self.shared.concurrency.wait_table();
         let deadline = self.lock_deadline.filter(|deadline| now < *deadline);
         let ahead = deadline.and_then(|_| self.ahead_of(command, &request, refusal, now));
         let Some((deadline, OlderWaiter { key, holders, until })) = deadline.zip(ahead) else {
@@ -122,7 +122,7 @@ impl<'a> WriteWaiter<'a> {
         refusal: Option<&KeyError>,
         now: Moment,
     ) -> Option<OlderWaiter> {
-        let queues = self.shared.concurrency.lock_waits();
+        let queues = self.shared.concurrency.wait_table();
         let txn = command.start_ts();
         let kept = || queues.kept_key(txn, request.keys(), now);
         match refusal {

@@ -21,24 +21,24 @@ fn wait_request(txn: u64, holder: u64, key: &'static str) -> LockWaitRequest {
     }
 }
 
-fn wait(waits: &LockWaitQueues, txn: u64, holder: u64, key: &'static str) -> LockWaitHandle {
+fn wait(waits: &WaitTable, txn: u64, holder: u64, key: &'static str) -> WaitHandle {
     let handle = waits.enqueue(None, wait_request(txn, holder, key));
     handle.expect("no deadlock")
 }
 
-fn release(waits: &LockWaitQueues, key: &'static str) {
+fn release(waits: &WaitTable, key: &'static str) {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Lock, Key::from(key).encode().as_bytes());
     waits.apply(region(), &Bytes::copy_from_slice(batch.as_bytes()));
 }
 
-fn is_woken(handle: &LockWaitHandle) -> bool {
+fn is_woken(handle: &WaitHandle) -> bool {
     handle.woken().now_or_never().is_some()
 }
 
 #[test]
 fn a_released_lock_wakes_one_waiter_after_the_other() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let first = wait(&waits, 2, 1, "k");
     let second = wait(&waits, 3, 1, "k");
     let third = wait(&waits, 4, 1, "k");
@@ -64,7 +64,7 @@ fn a_released_lock_wakes_one_waiter_after_the_other() {
 
 #[test]
 fn all_waiters_retry_when_leadership_is_lost() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let handles = [wait(&waits, 2, 1, "k"), wait(&waits, 3, 1, "k"), wait(&waits, 4, 1, "l")];
     waits.on_leadership_lost(RegionId::new(3).expect("not zero"));
     assert!(!handles.iter().any(is_woken));
@@ -74,7 +74,7 @@ fn all_waiters_retry_when_leadership_is_lost() {
 
 #[test]
 fn a_deadlock_is_rejected_with_its_cycle() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     // 1 → 2 → 3, and 3 requests a lock of 1. 4 also waits for 2 but is not part of the cycle.
     let _handles = [wait(&waits, 1, 2, "b"), wait(&waits, 4, 2, "b"), wait(&waits, 2, 3, "c")];
     let refused = waits.enqueue(None, wait_request(3, 1, "a"));
@@ -98,7 +98,7 @@ fn a_deadlock_is_rejected_with_its_cycle() {
 
 #[test]
 fn a_new_holder_may_cause_a_deadlock_with_a_later_waiter() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let handles = [wait(&waits, 2, 1, "k"), wait(&waits, 5, 1, "k"), wait(&waits, 3, 1, "k")];
     let [second, fifth, third] = handles;
     // 2 gets the lock, and requests one of 3 before the other waiters have tried.
@@ -113,7 +113,7 @@ fn a_new_holder_may_cause_a_deadlock_with_a_later_waiter() {
 
 #[test]
 fn a_wait_in_a_deadlock_across_stores_is_ended() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let handle = wait(&waits, 2, 1, "k");
     let other = wait(&waits, 3, 1, "k");
     let step = |txn, holder, key: &'static str| WaitFor {
@@ -132,7 +132,7 @@ fn a_wait_in_a_deadlock_across_stores_is_ended() {
 
 #[test]
 fn waiters_go_by_age_and_only_an_older_transaction_overtakes_a_woken_one() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let keys = || vec![Key::from("j").encode(), Key::from("k").encode()];
     let next = |txn| waits.blocking_waiter(Timestamp(txn), false, keys).map(|it| it.holders);
     let younger = wait(&waits, 5, 1, "k");
@@ -149,7 +149,7 @@ fn waiters_go_by_age_and_only_an_older_transaction_overtakes_a_woken_one() {
 
 #[test]
 fn a_key_is_kept_for_one_waiter_that_has_to_come_again() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let keys = [Key::from("k")];
     let start = Moment::default();
     let is_kept = |txn, now| waits.kept_key(Timestamp(txn), keys.iter(), now).is_some();
@@ -169,7 +169,7 @@ fn a_key_is_kept_for_one_waiter_that_has_to_come_again() {
 /// The queue still names the former holder while the new one has not left it.
 #[test]
 fn a_woken_waiter_that_has_taken_the_lock_is_in_no_deadlock() {
-    let waits = LockWaitQueues::default();
+    let waits = WaitTable::default();
     let new_holder = wait(&waits, 4, 3, "k");
     release(&waits, "k");
     assert!(is_woken(&new_holder));

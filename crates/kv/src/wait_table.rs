@@ -9,7 +9,7 @@
 //!
 //! Unless its request is [forced](kiva_txn::PessimisticLock::is_forced), a woken waiter mostly gets
 //! a write conflict, and its client requests the lock again at a newer timestamp. The key is kept
-//! for it meanwhile ([`LockWaitHandle::keep_turn`]). If it does not return, all waiters may try.
+//! for it meanwhile ([`WaitHandle::keep_turn`]). If it does not return, all waiters may try.
 //!
 //! **Shared locks** are waited for until the last holder has gone. New shared requests queue behind
 //! a waiting exclusive one, which might starve otherwise.
@@ -19,7 +19,9 @@
 //!
 //! **Deadlocks.** Waiters and holders form a wait-for graph. A request that would close a cycle is
 //! rejected with that cycle. Cycles across stores are found by the scheduler and broken here
-//! ([`LockWaitQueues::break_deadlock`]).
+//! ([`WaitTable::break_deadlock`]).
+
+pub(crate) mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -36,7 +38,7 @@ use crate::limits::{LOCK_TURN, LOCK_WAIT_MAX};
 
 /// Wait queues of one store. Clones share the state.
 #[derive(Clone, Default)]
-pub(crate) struct LockWaitQueues {
+pub(crate) struct WaitTable {
     shared: Arc<Mutex<State>>,
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct LockWaitQueues {
 struct State {
     next_ticket: u64,
     /// Queues by stored key. Empty queues are removed.
-    queues: BTreeMap<Bytes, LockWaitQueue>,
+    queues: BTreeMap<Bytes, WaitQueue>,
     /// Stored key of each wait, by transaction and ticket.
     waiting_txns: BTreeMap<(Timestamp, u64), Bytes>,
     /// Free keys that are kept for a former waiter, with the end of that time. An entry stays
@@ -64,7 +66,7 @@ pub(crate) struct OlderWaiter {
     pub(crate) until: Option<Moment>,
 }
 
-struct LockWaitQueue {
+struct WaitQueue {
     region: RegionId,
     key: Key,
     /// Last known holders of the lock.
@@ -85,7 +87,7 @@ struct LockWaiter {
     waker: Option<Waker>,
 }
 
-impl LockWaitQueue {
+impl WaitQueue {
     fn waiter(&mut self, ticket: u64) -> &mut LockWaiter {
         let own = self.waiters.iter_mut().find(|waiter| waiter.ticket == ticket);
         own.expect("a waiter is in its queue")
@@ -116,21 +118,21 @@ pub(crate) struct LockWaitRequest {
 
 /// Position in a wait queue. Dropping it leaves the queue, and wakes the next waiter if this one
 /// was woken.
-pub(crate) struct LockWaitHandle {
-    queues: LockWaitQueues,
+pub(crate) struct WaitHandle {
+    queues: WaitTable,
     txn: Timestamp,
     ticket: u64,
     stored: Bytes,
 }
 
-impl LockWaitQueues {
+impl WaitTable {
     /// Joins the queue of a lock, or keeps the position of `handle` if it is in that queue. The
     /// caller holds the latch under which the lock was seen.
     pub(crate) fn enqueue(
         &self,
-        handle: Option<LockWaitHandle>,
+        handle: Option<WaitHandle>,
         request: LockWaitRequest,
-    ) -> Result<LockWaitHandle, Deadlock> {
+    ) -> Result<WaitHandle, Deadlock> {
         let LockWaitRequest { txn, is_shared, tag, region, key, holders, now } = request;
         let stored = key.encode().0;
         // A position in another queue is dropped here, before the mutex is taken.
@@ -148,7 +150,7 @@ impl LockWaitQueues {
         }
         let ticket = state.next_ticket;
         state.next_ticket += 1;
-        let queue = state.queues.entry(stored.clone()).or_insert_with(|| LockWaitQueue {
+        let queue = state.queues.entry(stored.clone()).or_insert_with(|| WaitQueue {
             region,
             key,
             holders: holders.clone(),
@@ -177,7 +179,7 @@ impl LockWaitQueues {
             };
             queue.waiters.insert(place, waiter);
             state.waiting_txns.insert((txn, ticket), stored.clone());
-            LockWaitHandle { queues: self.clone(), txn, ticket, stored: stored.clone() }
+            WaitHandle { queues: self.clone(), txn, ticket, stored: stored.clone() }
         };
         // Waiters of this queue now wait for the new holder, which may have closed a cycle.
         let woken = if has_new_holder { state.wake_deadlocked(&stored) } else { Vec::new() };
@@ -370,7 +372,7 @@ impl State {
     }
 }
 
-impl LockWaitHandle {
+impl WaitHandle {
     /// Completes when the lock is released and earlier waiters have tried.
     pub(crate) async fn woken(&self) {
         poll_fn(|context| {
@@ -387,7 +389,7 @@ impl LockWaitHandle {
     }
 }
 
-impl LockWaitHandle {
+impl WaitHandle {
     /// Keeps the key for this waiter while its client requests the lock again.
     pub(crate) fn keep_turn(&self, now: Moment) {
         let turns = &mut self.queues.state().turns;
@@ -406,7 +408,7 @@ impl LockWaitHandle {
     }
 }
 
-impl Drop for LockWaitHandle {
+impl Drop for WaitHandle {
     fn drop(&mut self) {
         let mut state = self.queues.state();
         state.waiting_txns.remove(&(self.txn, self.ticket));
