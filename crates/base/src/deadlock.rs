@@ -2,8 +2,43 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
+
 use crate::error::WaitFor;
+use crate::key::Key;
 use crate::timestamp::Timestamp;
+
+/// Wait that concerns a reservation instead of a lock. In the wait-for graph a reservation goes by
+/// its age, and its edges have no key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReservationWait {
+    /// A claim holds back a writer. A cycle is broken here, and nobody fails: the writer passes.
+    Claim,
+    /// A reservation waits for an older one, for its transaction, or for a lock in the way of that.
+    Turn,
+}
+
+impl ReservationWait {
+    /// Returns the kind of an edge; `None` for the wait for a lock.
+    pub fn of(edge: &WaitFor) -> Option<Self> {
+        [Self::Claim, Self::Turn]
+            .into_iter()
+            .find(|it| edge.key.0.is_empty() && edge.tag == it.tag())
+    }
+
+    /// Creates an edge of this kind.
+    pub fn edge(self, txn: Timestamp, holder: Timestamp) -> WaitFor {
+        WaitFor { txn, holder, key: Key::default(), tag: self.tag() }
+    }
+
+    /// Returns the tag of its edges.
+    pub fn tag(self) -> Bytes {
+        Bytes::from_static(match self {
+            Self::Claim => b"kiva/claim",
+            Self::Turn => b"kiva/turn",
+        })
+    }
+}
 
 /// Finds the cycle that the new wait `own` would close: the waits from its lock holder back to its
 /// own transaction, with `own` last. `waits_of` returns the waits of a transaction.

@@ -173,6 +173,30 @@ pub struct LockInfo {
 }
 
 impl LockInfo {
+    /// Describes a key that the transaction of `age` has reserved. It has no lock to resolve, so
+    /// only clients that ask for it get this.
+    pub fn of_reservation(key: Key, age: Timestamp) -> Self {
+        Self {
+            primary: Key::default(),
+            start_ts: age,
+            key,
+            ttl_ms: u64::MAX,
+            txn_size: 0,
+            kind: LockKind::Pessimistic,
+            for_update_ts: age,
+            use_async_commit: false,
+            min_commit_ts: Timestamp::ZERO,
+            secondaries: Vec::new(),
+            shared: Vec::new(),
+            ms_since_last_update: 0,
+        }
+    }
+
+    /// Returns true if it describes [a reservation](Self::of_reservation).
+    pub fn is_reservation(&self) -> bool {
+        self.primary.0.is_empty() && self.ttl_ms == u64::MAX
+    }
+
     /// Start timestamps of the transactions that hold the lock.
     pub fn holders(&self) -> Vec<Timestamp> {
         match &self.shared[..] {

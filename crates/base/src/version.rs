@@ -93,6 +93,8 @@ pub enum Feature {
     LeaderHandover,
     /// Messages by which a replica fetches the ranges that it has lost from the others.
     RangeRepair,
+    /// Waits for reservations in the reports to the deadlock detector.
+    ReservationWaits,
 }
 
 impl Feature {
@@ -120,6 +122,7 @@ impl Feature {
         Self::DisplacedRollbacks,
         Self::LeaderHandover,
         Self::RangeRepair,
+        Self::ReservationWaits,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -156,6 +159,7 @@ impl Feature {
             Self::DisplacedRollbacks => (6, "displaced-rollbacks"),
             Self::LeaderHandover => (6, "leader-handover"),
             Self::RangeRepair => (6, "range-repair"),
+            Self::ReservationWaits => (6, "reservation-waits"),
         };
         (ClusterVersion(since), name)
     }

@@ -109,7 +109,7 @@ impl CommitModes {
     pub const TWO_PHASES: Self = Self { one_phase: false, async_commit: false };
 }
 
-/// Reaction of a locking read to a key that another transaction has locked.
+/// Reaction of a locking read to a key that another transaction has locked or reserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum LockWait {

@@ -278,7 +278,9 @@ impl PessimisticLocks {
         match error {
             KeyError::Locked(lock) if wait != LockWait::Wait => {
                 let locks = vec![(*lock).clone()];
-                if resolve_locks(core, locks, Timestamp::ZERO, retry).await?.alive.is_empty() {
+                if !lock.is_reservation()
+                    && resolve_locks(core, locks, Timestamp::ZERO, retry).await?.alive.is_empty()
+                {
                     core.back_off(BackoffKind::Progress, RetryCause::Locked(lock), retry).await?;
                 } else if wait == LockWait::SkipLocked {
                     return Ok(AfterRefusal::Skip);

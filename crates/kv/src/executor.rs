@@ -37,6 +37,7 @@ use futures_channel::oneshot;
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::api_version::ApiVersion;
+use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::WaitFor;
 use kiva_base::{
     Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Region, RegionError, RegionId,
@@ -64,7 +65,6 @@ use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
 use crate::range_journal::RangeJournalPort;
 use crate::slow_query_log::{SlowQuery, SlowQueryLog};
-use crate::wait_table::reservations::Reservations;
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -115,7 +115,6 @@ struct Shared {
     router: Router,
     latches: Latches,
     concurrency: ConcurrencyManager,
-    reservations: Reservations,
     atomic_queues: atomic::AtomicQueues,
     clock: Arc<dyn Clock>,
     pool: Arc<dyn BlockingPool>,
@@ -159,7 +158,6 @@ impl Executor {
             router,
             latches: Latches::new(options.seed),
             concurrency: ConcurrencyManager::new(FutureTsCheck::new(timestamps, clock.clone())),
-            reservations: Reservations::default(),
             atomic_queues: atomic::AtomicQueues::new(options.seed),
             slow_log: SlowQueryLog::new(clock.clone(), options.slow_query_threshold),
             clock,
@@ -228,12 +226,21 @@ impl Executor {
         &self.shared.concurrency
     }
 
-    /// Returns the lock waits of this store, for deadlock detection.
+    /// Returns the waits for locks on this store.
     pub fn lock_waits(&self) -> Vec<WaitFor> {
-        self.shared.concurrency.wait_table().all()
+        self.waits().into_iter().filter(|wait| ReservationWait::of(wait).is_none()).collect()
     }
 
-    /// Ends the last wait of a deadlock that spans several stores.
+    /// Returns the wait-for graph of this store, as far as the deadlock detector understands it.
+    pub fn waits(&self) -> Vec<WaitFor> {
+        let mut waits = self.shared.concurrency.wait_table().all(self.clock().now());
+        if !self.cluster_version().allows(Feature::ReservationWaits) {
+            waits.retain(|wait| ReservationWait::of(wait).is_none());
+        }
+        waits
+    }
+
+    /// Ends the last wait of a deadlock that the scheduler has found.
     pub fn break_deadlock(&self, deadlock: Vec<WaitFor>) {
         self.shared.concurrency.wait_table().break_deadlock(deadlock);
     }
@@ -349,8 +356,8 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> Result<C::Reply, Error> {
-        let admitted = self.shared.admit(ctx, command.class(), 0).await?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::View);
+        let admitted = self.shared.admit(ctx, command.class(), 0).await?;
         let stale_read_ts = if ctx.stale_read { command.stale_read_ts() } else { None };
         let rules = if stale_read_ts.is_some() { &STALE_READ_RULES } else { &ctx.rules };
         let replica_read = ctx.replica_read || stale_read_ts.is_some();
@@ -393,7 +400,9 @@ impl Executor {
             let view = self.shared.region_view(&view, rules);
             match without_disk_reads(|| read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
-                    self.shared.report_locks::<C>(&reply, stats);
+                    if stats.met_lock {
+                        self.shared.report_locks(&command, &reply);
+                    }
                     replica.count_read_bytes(stats.bytes);
                     timer.set_stats(stats);
                     return Ok(reply);
@@ -452,11 +461,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Reports the locks that blocked a read, in case they are orphans.
-    fn report_locks<C: ReadCommand>(&self, reply: &C::Reply, stats: ReadStats) {
-        if stats.met_lock {
-            C::visit_locks(reply, &mut |lock| self.concurrency.on_lock_met(lock));
-        }
+    /// Reports the locks that have blocked a command. They may be orphans, or part of a deadlock.
+    fn report_locks<C: Command>(&self, command: &C, reply: &C::Reply) {
+        C::visit_locks(reply, &mut |lock| {
+            self.concurrency.on_lock_met(lock);
+            self.concurrency.wait_table().on_refused(command.start_ts(), lock);
+        });
     }
 
     /// Returns the end of a wait: after `timeout`, or at the client's deadline if that is earlier.

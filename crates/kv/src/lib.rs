@@ -17,8 +17,7 @@
 //! | `flashback` | reset of a range to an earlier timestamp |
 //! | `changes` | reads of committed changes, for the change feed |
 //! | [`latch`] | latches |
-//! | `lock_wait` | queues for locks, deadlock detection within the store |
-//! | `reservations` | priority of the oldest among rival transactions |
+//! | `wait_table` | queues for locks and reservations, the wait-for graph |
 //! | `memory_locks` | in-memory pessimistic locks |
 //! | [`max_ts`] | largest read timestamp |
 //! | `async_commit` | in-flight writes of async commit and 1PC |
@@ -78,6 +77,7 @@ mod slow_query_log;
 pub mod split;
 pub mod txn;
 pub mod txn_status_cache;
+mod wait_policy;
 mod wait_table;
 
 pub use command::{
@@ -98,3 +98,4 @@ pub use kiva_txn::salvage::MissingValues;
 pub use metrics::{CommandKind, CommandStage, CommandTotals, KindTotals, RefusalReason};
 pub use options::Options;
 pub use slow_query_log::SlowQuery;
+pub use wait_policy::WaitPolicy;

@@ -1,4 +1,4 @@
-//! Wait queues for pessimistic locks, with deadlock detection.
+//! Wait table: the queues for locks and [reservations], and their wait-for graph.
 //!
 //! A pessimistic transaction that meets a lock waits in the queue of the key. When the lock is
 //! released, the first waiter is woken and tries again, then the next one. There is no polling, and
@@ -18,28 +18,40 @@
 //! saw the lock. The release needs the same latch, so it comes later.
 //!
 //! **Deadlocks.** Waiters and holders form a wait-for graph. A request that would close a cycle is
-//! rejected with that cycle. Cycles across stores are found by the scheduler and broken here
-//! ([`WaitTable::break_deadlock`]).
+//! rejected with that cycle. Cycles across stores or through reservations are found by the
+//! scheduler, and broken here ([`WaitTable::break_deadlock`]).
 
 pub(crate) mod reservations;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use kiva_base::clock::with_timeout;
+use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::{Deadlock, WaitFor};
-use kiva_base::{EncodedKey, IgnorePoison, Key, Moment, RegionId, Timestamp, deadlock};
+use kiva_base::{Clock, EncodedKey, IgnorePoison, Key, Moment, RegionId, Timestamp, deadlock};
 use kiva_engine::{Cf, Op, ops_of};
 use kiva_txn::lock::Lock;
 
+use self::reservations::Reservations;
 use crate::limits::{LOCK_TURN, LOCK_WAIT_MAX};
 
 /// Wait queues of one store. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct WaitTable {
-    shared: Arc<Mutex<State>>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Mostly false, which saves writers taking the mutex.
+    has_reservations: AtomicBool,
+    state: Mutex<State>,
 }
 
 /// Invariant: `waiting_txns` has an entry for a waiter exactly while the waiter is in the queue of
@@ -47,13 +59,14 @@ pub(crate) struct WaitTable {
 #[derive(Default)]
 struct State {
     next_ticket: u64,
-    /// Queues by stored key. Empty queues are removed.
+    /// Queues by stored key, or by the name of a reservation. Empty queues are removed.
     queues: BTreeMap<Bytes, WaitQueue>,
     /// Stored key of each wait, by transaction and ticket.
     waiting_txns: BTreeMap<(Timestamp, u64), Bytes>,
     /// Free keys that are kept for a former waiter, with the end of that time. An entry stays
     /// beyond it until the key is locked, so that the other waiters do not each get a turn.
     turns: BTreeMap<Bytes, (Timestamp, Moment)>,
+    reservations: Reservations,
 }
 
 /// Reason for which a request must leave a free key to an older transaction.
@@ -67,7 +80,8 @@ pub(crate) struct OlderWaiter {
 }
 
 struct WaitQueue {
-    region: RegionId,
+    /// `None` for a reservation, which also has no key.
+    region: Option<RegionId>,
     key: Key,
     /// Last known holders of the lock.
     holders: Vec<Timestamp>,
@@ -76,6 +90,7 @@ struct WaitQueue {
     waiters: VecDeque<LockWaiter>,
 }
 
+#[derive(Default)]
 struct LockWaiter {
     txn: Timestamp,
     ticket: u64,
@@ -116,8 +131,8 @@ pub(crate) struct LockWaitRequest {
     pub(crate) now: Moment,
 }
 
-/// Position in a wait queue. Dropping it leaves the queue, and wakes the next waiter if this one
-/// was woken.
+/// Position in a wait queue. Dropping it leaves the queue, and wakes the next waiter for a lock
+/// if this one was woken.
 pub(crate) struct WaitHandle {
     queues: WaitTable,
     txn: Timestamp,
@@ -142,14 +157,13 @@ impl WaitTable {
         let is_current = |wait: &WaitFor| wait.key != key || !state.is_woken(&stored, wait.txn);
         let cycle = holders.iter().find_map(|&holder| {
             let own = WaitFor { txn, holder, key: key.clone(), tag: tag.clone() };
-            deadlock::find_cycle(&own, |txn| state.waits_of(txn).filter(is_current).collect())
+            deadlock::find_cycle(&own, |txn| state.lock_waits_of(txn).filter(is_current).collect())
         });
         if let Some(cycle) = cycle {
             drop(state);
             return Err(Deadlock::of(cycle));
         }
-        let ticket = state.next_ticket;
-        state.next_ticket += 1;
+        let region = Some(region);
         let queue = state.queues.entry(stored.clone()).or_insert_with(|| WaitQueue {
             region,
             key,
@@ -167,19 +181,8 @@ impl WaitTable {
             queue.waiter(handle.ticket).is_woken = false;
             handle
         } else {
-            let place = queue.waiters.partition_point(|waiter| waiter.txn <= txn);
-            let waiter = LockWaiter {
-                txn,
-                ticket,
-                is_shared,
-                tag,
-                is_woken: false,
-                deadlock: None,
-                waker: None,
-            };
-            queue.waiters.insert(place, waiter);
-            state.waiting_txns.insert((txn, ticket), stored.clone());
-            WaitHandle { queues: self.clone(), txn, ticket, stored: stored.clone() }
+            let waiter = LockWaiter { txn, is_shared, tag, ..LockWaiter::default() };
+            self.join(&mut state, stored.clone(), waiter)
         };
         // Waiters of this queue now wait for the new holder, which may have closed a cycle.
         let woken = if has_new_holder { state.wake_deadlocked(&stored) } else { Vec::new() };
@@ -281,16 +284,23 @@ impl WaitTable {
         }
     }
 
-    /// Returns all current waits, oldest transactions first.
-    pub(crate) fn all(&self) -> Vec<WaitFor> {
-        let state = self.state();
-        let txns: BTreeSet<_> = state.waiting_txns.keys().map(|(txn, _)| *txn).collect();
-        txns.into_iter().flat_map(|txn| state.waits_of(txn)).collect()
+    /// Returns the wait-for graph: first the waits for locks, each kind by age.
+    pub(crate) fn all(&self, now: Moment) -> Vec<WaitFor> {
+        let mut all = self.update(now, |state| {
+            let txns: BTreeSet<_> = state.waiting_txns.keys().map(|(txn, _)| *txn).collect();
+            let waits = txns.into_iter().flat_map(|txn| state.waits_of(txn));
+            Vec::from_iter(state.reservations.edges().chain(waits))
+        });
+        all.sort_by_key(|wait| ReservationWait::of(wait).is_some());
+        all
     }
 
     /// Ends the last wait of a deadlock, if it still exists.
     pub(crate) fn break_deadlock(&self, cycle: Vec<WaitFor>) {
         let Some(own) = cycle.last().cloned() else { return };
+        if ReservationWait::of(&own).is_some() {
+            return self.exempt(own.holder, own.txn);
+        }
         let mut state = self.state();
         let queue = state.queues.get_mut(own.key.encode().as_bytes());
         // The cycle was found from reports, and may be gone. Then nobody has to fail.
@@ -304,8 +314,21 @@ impl WaitTable {
         }
     }
 
+    /// Puts a waiter into an existing queue, by its age.
+    fn join(&self, state: &mut State, stored: Bytes, waiter: LockWaiter) -> WaitHandle {
+        let txn = waiter.txn;
+        let ticket = state.next_ticket;
+        state.next_ticket += 1;
+        let waiters =
+            &mut state.queues.get_mut(&stored).expect("the caller has created it").waiters;
+        waiters
+            .insert(waiters.partition_point(|it| it.txn <= txn), LockWaiter { ticket, ..waiter });
+        state.waiting_txns.insert((txn, ticket), stored.clone());
+        WaitHandle { queues: self.clone(), txn, ticket, stored }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.lock().ignore_poison()
+        self.shared.state.lock().ignore_poison()
     }
 }
 
@@ -331,7 +354,7 @@ impl State {
     }
 
     fn wake_region(&mut self, region: RegionId) -> Vec<Waker> {
-        let queues = self.queues.values_mut().filter(|queue| queue.region == region);
+        let queues = self.queues.values_mut().filter(|queue| queue.region == Some(region));
         queues.flat_map(|queue| &mut queue.waiters).filter_map(LockWaiter::wake).collect()
     }
 
@@ -341,7 +364,7 @@ impl State {
         let mut reached: BTreeSet<_> = self.queues[stored].holders.iter().copied().collect();
         let mut frontier: Vec<Timestamp> = reached.iter().copied().collect();
         while let Some(txn) = frontier.pop() {
-            for WaitFor { holder, .. } in self.waits_of(txn) {
+            for WaitFor { holder, .. } in self.lock_waits_of(txn) {
                 if reached.insert(holder) {
                     frontier.push(holder);
                 }
@@ -350,6 +373,10 @@ impl State {
         let queue = self.queues.get_mut(stored).expect("a waiter has just joined");
         let deadlocked = queue.waiters.iter_mut().filter(|waiter| reached.contains(&waiter.txn));
         deadlocked.filter_map(LockWaiter::wake).collect()
+    }
+
+    fn lock_waits_of(&self, txn: Timestamp) -> impl Iterator<Item = WaitFor> {
+        self.waits_of(txn).filter(|wait| ReservationWait::of(wait).is_none())
     }
 
     /// Returns the waits of a transaction.
@@ -374,7 +401,7 @@ impl State {
 
 impl WaitHandle {
     /// Completes when the lock is released and earlier waiters have tried.
-    pub(crate) async fn woken(&self) {
+    async fn woken(&self) {
         poll_fn(|context| {
             let mut state = self.queues.state();
             let queue = state.queues.get_mut(&self.stored).expect("a waiter is in its queue");
@@ -387,9 +414,12 @@ impl WaitHandle {
         })
         .await;
     }
-}
 
-impl WaitHandle {
+    /// Waits to be woken. Returns false if that has not happened by `until`.
+    pub(crate) async fn woken_before(&self, clock: &dyn Clock, until: Moment) -> bool {
+        with_timeout(clock, until.since(clock.now()), self.woken()).await.is_some()
+    }
+
     /// Keeps the key for this waiter while its client requests the lock again.
     pub(crate) fn keep_turn(&self, now: Moment) {
         let turns = &mut self.queues.state().turns;
@@ -421,7 +451,7 @@ impl Drop for WaitHandle {
         let mut next = None;
         if queue.waiters.is_empty() {
             state.queues.remove(&self.stored);
-        } else if may_unblock || own.is_some_and(|own| own.is_woken) {
+        } else if may_unblock || queue.region.is_some() && own.is_some_and(|own| own.is_woken) {
             next = queue.waiters.front_mut().and_then(LockWaiter::wake);
         }
         drop(state);

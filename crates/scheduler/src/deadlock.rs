@@ -10,10 +10,14 @@
 //! receives it again after that time: by then every wait has been reported again, and all of them
 //! existed at the same time.
 //!
+//! A cycle through a [claim](ReservationWait::Claim) goes to the store of that claim instead, which
+//! breaks it at once: a mistake costs only a conflict.
+//!
 //! The scheduler is the detector because every store already talks to it and finds its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::WaitFor;
 use kiva_base::{Moment, StoreId, Timestamp, deadlock};
 
@@ -46,15 +50,20 @@ impl DeadlockDetector {
         for wait in self.by_store.values().flat_map(|report| &report.waits) {
             all.entry(wait.txn).or_default().push(wait.clone());
         }
-        // Older transactions have more work to lose. So a cycle is found once, by its youngest
-        // transaction.
-        let of_older = |own: &WaitFor, txn| {
-            if txn < own.txn { all.get(&txn).cloned().unwrap_or_default() } else { Vec::new() }
+        let waits_of = |own: &WaitFor, txn| {
+            let is_claim = ReservationWait::of(own).is_some();
+            // Older transactions have more work to lose. So a cycle of locks is found once, by its
+            // youngest transaction.
+            let counts =
+                |it: &&WaitFor| is_claim || txn < own.txn && ReservationWait::of(it).is_none();
+            all.get(&txn).into_iter().flatten().filter(counts).cloned().collect()
         };
         // Only a transaction that others wait for can close a cycle, and there are few of them.
         let holders: BTreeSet<Timestamp> = all.values().flatten().map(|wait| wait.holder).collect();
         let own = self.by_store[&store].waits.iter().filter(|own| holders.contains(&own.txn));
-        own.filter_map(|own| deadlock::find_cycle(own, |txn| of_older(own, txn))).collect()
+        own.filter(|own| ReservationWait::of(own) != Some(ReservationWait::Turn))
+            .filter_map(|own| deadlock::find_cycle(own, |txn| waits_of(own, txn)))
+            .collect()
     }
 }
 
@@ -87,6 +96,20 @@ mod tests {
         assert!(waits.report(store(3), last, now).is_empty(), "1 is the oldest");
         let cycle = vec![wait(1, 2, "c"), wait(2, 3, "a"), wait(3, 1, "b")];
         assert_eq!(waits.report(store(2), there, now), [cycle]);
+    }
+
+    #[test]
+    fn a_cycle_through_a_claim_is_broken_there_and_aborts_nobody() {
+        let mut waits = DeadlockDetector::default();
+        let now = Moment::default();
+        let claim = ReservationWait::Claim.edge(Timestamp(5), Timestamp(1));
+        let rest = vec![ReservationWait::Turn.edge(Timestamp(1), Timestamp(9)), wait(9, 5, "a")];
+        assert!(waits.report(store(1), vec![claim.clone()], now).is_empty());
+        assert!(waits.report(store(2), rest.clone(), now).is_empty(), "9 is the youngest");
+        assert_eq!(
+            waits.report(store(1), vec![claim.clone()], now),
+            [[rest, vec![claim]].concat()]
+        );
     }
 
     #[test]

@@ -1,15 +1,12 @@
 //! Commands of the product's client on the executor of a store, without gRPC and protobuf.
 
-use std::time::Duration;
-
 use kiva_api::store::{
     ExtensionReply, ExtensionRequest, KvReply, KvRequest, RawBatchDelete, RawBatchPut,
 };
 use kiva_base::{RegionError, Timestamp};
 use kiva_client::rpc::{CallError, Context};
 use kiva_client::{ApiVersion, ReadFrom};
-use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{CommandContext, Dispatch, Error, Executor};
+use kiva_kv::{CommandContext, Dispatch, Error, Executor, WaitPolicy};
 
 /// Converts the client's context into the executor's target.
 pub(crate) fn target(context: &Context) -> CommandContext {
@@ -75,8 +72,7 @@ pub(crate) async fn execute(
         }
         KvRequest::ScanLock(it) => KvReply::ScanLock(Ok(it.dispatch(executor, target).await?)),
         KvRequest::PessimisticLock(it) => {
-            // The product's client requests the same.
-            let wait = if it.is_forced { LOCK_WAIT_MAX } else { Duration::ZERO };
+            let wait = WaitPolicy::of_timeout(it.wait_timeout());
             KvReply::PessimisticLock(executor.lock(target, it, wait).await?)
         }
         KvRequest::RawGet(it) => KvReply::RawGet(Ok(executor.read(target, it).await?)),

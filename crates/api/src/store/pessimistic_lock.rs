@@ -38,6 +38,16 @@ impl PessimisticLock {
     /// has no type for this error.
     pub const TXN_ENDED: &str = "it cannot lock more keys";
 
+    /// Wait timeout of a client that also knows the refusal for [a
+    /// reservation](kiva_base::LockInfo::of_reservation). To other stores it is one more negative
+    /// number, which means no wait.
+    pub const FAIL_AT_ONCE: i64 = i64::MIN;
+
+    /// Returns the wait timeout with which Kiva's client sends the request.
+    pub fn wait_timeout(&self) -> i64 {
+        if self.is_forced { 0 } else { Self::FAIL_AT_ONCE }
+    }
+
     /// Creates a request that locks keys and returns their values.
     ///
     /// A single key is locked at its latest version, after waiting for other locks. Several keys

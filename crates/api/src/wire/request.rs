@@ -67,7 +67,7 @@ impl KvRequest {
                 None => Request::Prewrite(it.encode(context)),
             },
             Self::PessimisticLock(it) => {
-                Request::PessimisticLock(it.encode(if it.is_forced { 0 } else { -1 }, context))
+                Request::PessimisticLock(it.encode(it.wait_timeout(), context))
             }
         })
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use kiva_client::IsolationLevel::{Serializable, Snapshot};
 use kiva_client::{
-    CommitError, KeyRange, RunError, SchedulerError, Timestamp, Transaction, TxnReadError,
+    CommitError, KeyRange, LockWait, Priority, RunError, SchedulerError, Timestamp, Transaction,
+    TxnReadError,
 };
 use kiva_testkit::client_world::World;
 
@@ -263,4 +264,25 @@ fn a_transaction_cannot_be_resumed_at_zero_or_in_the_future() {
 
 kiva_testkit::witnesses! {
     TxnFlaw::ReservationsIgnored => a_slow_report_commits_beside_steady_writers,
+}
+
+#[test]
+fn a_locking_read_that_must_not_wait_takes_a_reserved_key_for_locked() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    world.run(commit_puts(&client, &["a", "b"], "1")).unwrap();
+    let priority = Priority {
+        age: world.run(client.timestamp()).unwrap(),
+        hold: 5_000 * MILLISECOND,
+        writes: vec![KeyRange::prefix("a")],
+        ..Priority::default()
+    };
+    let mut owner = world.run(client.begin_with_priority(Snapshot, &priority)).unwrap();
+    let mut other = world.run(client.begin()).unwrap();
+    let mut lock =
+        |wait| world.run(other.batch_get_for_update_with(vec!["a".into(), "b".into()], wait));
+    assert!(lock(LockWait::NoWait).unwrap_err().is_locked());
+    assert_eq!(lock(LockWait::SkipLocked).unwrap()[0].key, "b".into());
+    owner.put("a", "2");
+    world.run(owner.commit()).unwrap();
 }

@@ -8,6 +8,7 @@ use futures_util::future::{pending, select};
 use futures_util::lock::Mutex;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kiva_base::clock::with_timeout;
+use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::WaitFor;
 use kiva_base::{LockInfo, Moment, Timestamp};
 use kiva_client::{ApiVersion, Client};
@@ -49,7 +50,7 @@ impl StoreAgent {
         }
     }
 
-    /// Reports lock waits while there are any, and aborts those that the scheduler finds in a
+    /// Reports waits while there are any, and ends those that the scheduler finds in a
     /// cycle: see [`kiva_scheduler::deadlock`].
     pub(super) async fn break_deadlocks(&self) {
         // Suspected cycles, with the time of their first detection.
@@ -57,7 +58,7 @@ impl StoreAgent {
         loop {
             self.clock().sleep(LOCK_WAITS_INTERVAL).await;
             let before = std::mem::take(&mut suspected);
-            let mut waits = self.executor.lock_waits();
+            let mut waits = self.executor.waits();
             if waits.is_empty() {
                 continue;
             }
@@ -70,7 +71,8 @@ impl StoreAgent {
             for cycle in cycles.unwrap_or_default() {
                 let known = before.iter().find(|(known, _)| *known == cycle);
                 let since = known.map_or(now, |(_, since)| *since);
-                if now.since(since) >= LOCK_WAIT_TTL {
+                let aborts_nobody = cycle.last().and_then(ReservationWait::of).is_some();
+                if aborts_nobody || now.since(since) >= LOCK_WAIT_TTL {
                     self.executor.break_deadlock(cycle);
                 } else {
                     suspected.push((cycle, since));

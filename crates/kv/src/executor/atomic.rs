@@ -26,6 +26,7 @@ use kiva_raftstore::load::Access;
 use kiva_txn::{CommitBounds, Outcome, StoredTs};
 
 use super::Executor;
+use super::wait::{WriteWaiter, WrittenKeys};
 use crate::admission::AdmissionClass;
 use crate::command::{
     CalculatedCommit, Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, RegionView,
@@ -34,11 +35,11 @@ use crate::command::{
 use crate::error::{Error, Refusal};
 use crate::latch::{LatchScope, Latches};
 use crate::limits::{
-    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, LOCK_WAIT_MAX,
-    SHORT_BATCH_MAX, check_value,
+    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, SHORT_BATCH_MAX, check_value,
 };
-use crate::metrics::CommandKind;
+use crate::metrics::{CommandKind, CommandStage};
 use crate::txn::lock_of;
+use crate::wait_policy::WaitPolicy;
 
 type CommitReply = Result<KeyResult<Timestamp>, Error>;
 
@@ -82,23 +83,26 @@ impl Executor {
         self.execute_atomic(ctx, request).map_err(on_error)
     }
 
-    async fn execute_atomic(&self, ctx: &CommandContext, mut request: AtomicCommit) -> CommitReply {
+    async fn execute_atomic(&self, ctx: &CommandContext, request: AtomicCommit) -> CommitReply {
         if !self.cluster_version().allows(Feature::TxnExtensions) {
             return Ok(Ok(Timestamp::ZERO));
         }
         let shared = &*self.shared;
-        if !shared.reservations.is_empty() {
-            Box::pin(shared.wait_for_claims(ctx, &mut request)).await?;
+        let mut waiter = WriteWaiter::new(shared, ctx, WaitPolicy::DEFAULT);
+        if shared.concurrency.wait_table().has_reservations() {
+            // Its batch has another timer.
+            let mut timer = shared.slow_log.time(ctx, &request, CommandStage::Latches);
+            Box::pin(waiter.pass_claims(WrittenKeys::of(&request)?, &mut timer)).await?;
         }
         let size = size_of_request(&request);
-        let _admitted = shared.admit(ctx, AdmissionClass::Write, size).await?;
+        waiter.admit(Some(AdmissionClass::Write), size).await?;
         if let Some(delay) = shared.throttle(ctx, size)? {
             delay.await;
         }
         // Checked here as well, so that one bad request does not fail its whole batch.
         shared.check_access(ctx, Access::Write, false, &request)?;
         shared.concurrency.future_ts().check_stored(request.stored_ts()).await?;
-        let until = shared.wait_deadline(ctx, LOCK_WAIT_MAX);
+        let until = waiter.deadline();
         loop {
             let reply = self.commit_in_batch(ctx, request.clone()).await?;
             if let Err(KeyError::Locked(lock)) = &reply
@@ -141,7 +145,7 @@ impl Executor {
         let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
         let batch = AtomicBatch { requests, may_commit: true };
         // A caller may have disconnected, so sending may fail.
-        match self.execute_write(&ctx, batch, None).await {
+        match self.execute_write(&ctx, batch, WaitPolicy::DEFAULT).await {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
                     let _ = caller.send(Ok(reply));

@@ -1,7 +1,5 @@
 //! Commands that wait for the locks of other transactions.
 
-use std::time::Duration;
-
 use futures_util::TryFutureExt;
 use kiva_api::store::KeyResult;
 use kiva_base::api_version::{ApiVersion, KeyMode};
@@ -18,6 +16,7 @@ use crate::command::{
 };
 use crate::error::Error;
 use crate::metrics::CommandKind;
+use crate::wait_policy::WaitPolicy;
 
 /// Wait of an atomic commit for the release of a lock. It writes nothing.
 struct AwaitUnlock {
@@ -26,17 +25,15 @@ struct AwaitUnlock {
 }
 
 impl Executor {
-    /// Acquires pessimistic locks. Waits for locks of other transactions in order of age, up to
-    /// `timeout`; then returns the blocking lock.
+    /// Acquires pessimistic locks. Those that wait for other transactions do so in order of age.
     pub fn lock(
         &self,
         ctx: &CommandContext,
         command: PessimisticLock,
-        timeout: Duration,
+        policy: WaitPolicy,
     ) -> impl Future<Output = Result<<PessimisticLock as Command>::Reply, Error>> {
         let on_error = self.error_handler(ctx, command.kind());
-        let until = self.shared.wait_deadline(ctx, timeout);
-        self.execute_write(ctx, command, Some(until)).map_err(on_error)
+        self.execute_write(ctx, command, policy).map_err(on_error)
     }
 
     /// Waits in the queue of a key until its lock is released, without taking it. Returns false if
@@ -49,8 +46,9 @@ impl Executor {
         until: Moment,
     ) -> Result<bool, Error> {
         let command = AwaitUnlock { key: key.clone(), txn };
-        Ok(self.clock().now() < until
-            && self.execute_write(ctx, command, Some(until)).await? == Ok(true))
+        let left = until.since(self.clock().now());
+        Ok(!left.is_zero()
+            && self.execute_write(ctx, command, WaitPolicy::Wait(left)).await? == Ok(true))
     }
 }
 
@@ -79,6 +77,10 @@ impl WriteCommand for AwaitUnlock {
 
     fn class(&self) -> Option<AdmissionClass> {
         None
+    }
+
+    fn frees_space(&self) -> bool {
+        true
     }
 
     fn lock_request(&self) -> Option<LockRequest<'_, Self::Reply>> {

@@ -4,7 +4,6 @@
 //! make every worker wait for the commits of the others.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{KeyResult, LockScan, LockedPage, Pair, PessimisticLock, Scan};
@@ -17,9 +16,10 @@ use crate::command::CommandContext;
 use crate::dispatch::Dispatch;
 use crate::error::Error;
 use crate::limits::{LOCK_SCAN_KEYS, LOCK_SCAN_SIZE_MAX};
+use crate::wait_policy::WaitPolicy;
 
 impl Executor {
-    /// Locks the first keys of a range that exist and are not locked by other transactions.
+    /// Locks the first keys of a range that exist and that no other transaction has or reserves.
     pub async fn lock_scan(
         &self,
         ctx: &CommandContext,
@@ -59,7 +59,7 @@ impl Executor {
                     min_commit_ts: Timestamp::ZERO,
                     ..PessimisticLock::for_update(vec![key.clone()], request.for_update_ts)
                 };
-                let locked = match self.lock(ctx, command, Duration::ZERO).await? {
+                let locked = match self.lock(ctx, command, WaitPolicy::Fail).await? {
                     Ok(mut locked) => locked.pop().unwrap_or_default(),
                     // The key was taken or deleted after it was listed.
                     Err(KeyError::Locked(_) | KeyError::Conflict { .. }) => continue,

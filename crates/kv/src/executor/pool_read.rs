@@ -66,7 +66,9 @@ impl Executor {
             return Err(self.on_large_response(ctx, read.view.view, read.command).await);
         }
         let (reply, stats) = result?;
-        self.shared.report_locks::<C>(&reply, stats);
+        if stats.met_lock {
+            self.shared.report_locks(&read.command, &reply);
+        }
         replica.count_read_bytes(stats.bytes);
         timer.set_stats(stats);
         Ok(reply)

@@ -1,18 +1,18 @@
-//! Waits of a write between two of its attempts.
-
-use std::pin::pin;
+//! Waits of a write before and between its attempts.
 
 use futures_channel::oneshot;
-use futures_util::future::{Either, select};
 use kiva_base::error::Deadlock;
-use kiva_base::{KeyError, LockInfo, Moment, RegionError, RegionId, Timestamp};
+use kiva_base::{Key, KeyError, LockInfo, Moment, RegionError, RegionId, Timestamp};
+use kiva_txn::flaw::{self, TxnFlaw};
 
 use super::Shared;
 use crate::admission::{AdmissionClass, AdmissionPermit};
-use crate::command::{CommandContext, LockRequest, WriteCommand};
+use crate::command::{Command, CommandContext, KeyAccess, LockRequest, WriteCommand};
+use crate::error::Error;
 use crate::limits::COMMIT_WAIT_MAX;
 use crate::metrics::CommandStage;
 use crate::slow_query_log::CommandTimer;
+use crate::wait_policy::WaitPolicy;
 use crate::wait_table::{LockWaitRequest, OlderWaiter, WaitHandle};
 
 /// Reason why an attempt of a write has not ended it.
@@ -29,12 +29,33 @@ pub(super) enum Blocker {
     Scheduler(Timestamp),
 }
 
+/// Keys of a write, with its transaction.
+pub(super) struct WrittenKeys {
+    txn: Timestamp,
+    keys: Vec<Key>,
+}
+
+impl WrittenKeys {
+    pub(super) fn of(command: &impl Command) -> Result<Self, Error> {
+        let mut keys = Vec::new();
+        command.visit_keys(&mut |accessed| {
+            if let KeyAccess::Key(key) = accessed {
+                keys.push(key.clone());
+            }
+            Ok(())
+        })?;
+        Ok(Self { txn: command.start_ts(), keys })
+    }
+}
+
 /// State of a write that outlasts its attempts.
 pub(super) struct WriteWaiter<'a> {
     shared: &'a Shared,
     ctx: &'a CommandContext,
     permit: Option<AdmissionPermit>,
-    lock_deadline: Option<Moment>,
+    policy: WaitPolicy,
+    /// End of the waits for locks and reservations, from the first of them on.
+    deadline: Option<Moment>,
     /// End of the waits for rivals and for max-ts, from the first of them on.
     commit_deadline: Option<Moment>,
     /// Kept through the next attempt. Dropping it wakes the next waiter, so under a new lock the
@@ -44,16 +65,13 @@ pub(super) struct WriteWaiter<'a> {
 }
 
 impl<'a> WriteWaiter<'a> {
-    pub(super) fn new(
-        shared: &'a Shared,
-        ctx: &'a CommandContext,
-        lock_deadline: Option<Moment>,
-    ) -> Self {
+    pub(super) fn new(shared: &'a Shared, ctx: &'a CommandContext, policy: WaitPolicy) -> Self {
         Self {
             shared,
             ctx,
             permit: None,
-            lock_deadline,
+            policy,
+            deadline: None,
             commit_deadline: None,
             place: None,
             has_met_rival: false,
@@ -77,6 +95,48 @@ impl<'a> WriteWaiter<'a> {
         self.has_met_rival
     }
 
+    /// Returns the end of the waits for other transactions.
+    pub(super) fn deadline(&mut self) -> Moment {
+        *self
+            .deadline
+            .get_or_insert_with(|| self.shared.wait_deadline(self.ctx, self.policy.timeout()))
+    }
+
+    /// Waits until no claim holds the write back. Returns the refusal if its policy is to fail.
+    pub(super) async fn pass_claims(
+        &mut self,
+        WrittenKeys { txn, keys }: WrittenKeys,
+        timer: &mut CommandTimer<'_>,
+    ) -> Result<Option<KeyError>, RegionError> {
+        let clock = &*self.shared.clock;
+        let table = self.shared.concurrency.wait_table();
+        // That client fails at a refusal, and times out after two seconds.
+        let must_pass = self.ctx.may_be_rust_client() && !flaw::has(TxnFlaw::ReservationRefusesAll);
+        while !flaw::has(TxnFlaw::ReservationsIgnored)
+            && let Some((place, key)) = table.queue_for_claim(txn, &keys, clock.now())
+        {
+            let deadline = self.deadline();
+            match self.policy {
+                WaitPolicy::Wait(_) if clock.now() < deadline => {
+                    timer.enter_stage(CommandStage::LockWait);
+                    self.admit(Some(AdmissionClass::LockWait), 0).await?;
+                    place.handle.woken_before(clock, place.rival.expires.min(deadline)).await;
+                    timer.enter_stage(CommandStage::Latches);
+                }
+                WaitPolicy::Wait(_) if !must_pass => {
+                    let reason = "the keys are reserved for an older transaction".into();
+                    return Err(RegionError::ServerIsBusy { reason });
+                }
+                WaitPolicy::Wait(_) | WaitPolicy::Overtake => table.exempt(place.rival.age, txn),
+                WaitPolicy::Fail => {
+                    let reserved = LockInfo::of_reservation(key.clone(), place.rival.age);
+                    return Ok(Some(KeyError::Locked(Box::new(reserved))));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Joins the queue of a key if the command has to wait instead of giving this reply. The caller
     /// still holds the latches, so the holder of the lock cannot release it unnoticed.
     pub(super) fn queue_for_lock<C: WriteCommand>(
@@ -87,9 +147,10 @@ impl<'a> WriteWaiter<'a> {
     ) -> Option<Blocker> {
         let request = command.lock_request()?;
         let refusal = (request.refusal_of)(reply);
+        let deadline = self.deadline();
         let now = self.shared.clock.now();
         let queues = self.shared.concurrency.wait_table();
-        let deadline = self.lock_deadline.filter(|deadline| now < *deadline);
+        let deadline = Some(deadline).filter(|deadline| now < *deadline);
         let ahead = deadline.and_then(|_| self.ahead_of(command, &request, refusal, now));
         let Some((deadline, OlderWaiter { key, holders, until })) = deadline.zip(ahead) else {
             match (refusal, &self.place) {
@@ -182,9 +243,8 @@ impl<'a> WriteWaiter<'a> {
     /// Returns the refusal after a deadlock, or if the lock is still there at the end.
     async fn wait_in_queue(&self, lock: Option<Box<LockInfo>>, until: Moment) -> Option<KeyError> {
         let place = self.place.as_ref().expect("the attempt has joined a queue");
-        let clock = &self.shared.clock;
-        let timeout = clock.sleep(until.since(clock.now()));
-        if let Either::Left(_) = select(pin!(place.woken()), timeout).await {
+        let clock = &*self.shared.clock;
+        if place.woken_before(clock, until).await {
             return place.take_deadlock().map(|it| KeyError::Deadlock(Box::new(it)));
         }
         let mut lock = lock?;

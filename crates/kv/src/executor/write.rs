@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Moment, RegionError, Timestamp};
+use kiva_base::{RegionError, Timestamp};
 use kiva_engine::{WriteBatch, without_disk_reads};
 use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError, ProposalOptions};
@@ -25,7 +25,7 @@ use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::limits::PAIR_MEMORY;
 
 use super::calculated_commit::CommitSlot;
-use super::wait::WriteWaiter;
+use super::wait::{WriteWaiter, WrittenKeys};
 use super::{Executor, Shared};
 use crate::async_commit::InFlightGuard;
 use crate::command::{Command, CommandContext, RegionView, WriteCommand};
@@ -36,6 +36,7 @@ use crate::memory_locks::overlay;
 use crate::metrics::CommandStage;
 use crate::raw::layout::LegacyRawRelocation;
 use crate::slow_query_log::CommandTimer;
+use crate::wait_policy::WaitPolicy;
 
 /// Write command with its decision.
 type Decided<C> = (C, Result<Outcome<<C as Command>::Reply>, Error>);
@@ -56,24 +57,31 @@ impl Executor {
         command: C,
     ) -> impl Future<Output = Result<C::Reply, Error>> {
         let on_error = self.error_handler(ctx, command.kind());
-        self.execute_write(ctx, command, None).map_err(on_error)
+        // Lock requests state their policy through `lock`.
+        let policy = command.lock_request().map_or(WaitPolicy::DEFAULT, |_| WaitPolicy::Overtake);
+        self.execute_write(ctx, command, policy).map_err(on_error)
     }
 
-    /// Runs a write, which waits for the locks of other transactions until `lock_deadline`.
+    /// Runs a write. Only a [lock request](WriteCommand::lock_request) queues for locks.
     pub(super) async fn execute_write<C: WriteCommand>(
         &self,
         ctx: &CommandContext,
         mut command: C,
-        lock_deadline: Option<Moment>,
+        policy: WaitPolicy,
     ) -> Result<C::Reply, Error> {
         let shared = &*self.shared;
-        // Rare waits are boxed, here and below, to keep the futures of all commands small.
-        if command.waits_for_claims() && !shared.reservations.is_empty() {
-            Box::pin(shared.wait_for_claims(ctx, &mut command)).await?;
-        }
-        let mut waiter = WriteWaiter::new(shared, ctx, lock_deadline);
-        waiter.admit(command.class(), command.size()).await?;
         let mut timer = shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        let mut waiter = WriteWaiter::new(shared, ctx, policy);
+        // Rare waits are boxed, here and below, to keep the futures of all commands small.
+        if command.waits_for_claims()
+            && shared.concurrency.wait_table().has_reservations()
+            && let Some(refusal) =
+                Box::pin(waiter.pass_claims(WrittenKeys::of(&command)?, &mut timer)).await?
+            && let Some(request) = command.lock_request()
+        {
+            return Ok((request.refuse)(refusal));
+        }
+        waiter.admit(command.class(), command.size()).await?;
         if let Some(delay) = shared.throttle(ctx, command.size())? {
             delay.await;
         }
@@ -112,7 +120,7 @@ impl Executor {
                 Some(write) => command.refuse_changed(*write, outcome?),
                 None => outcome?,
             };
-            C::visit_locks(&reply, &mut |lock| shared.concurrency.on_lock_met(lock));
+            shared.report_locks(&command, &reply);
             blocker = waiter.queue_for_lock(&command, &reply, view.region.id);
             if blocker.is_some() {
                 continue;

@@ -17,22 +17,23 @@
 //!
 //! No later writer may have such a lock. So the client first claims with its age, and only then
 //! takes the start timestamp, which replaces the age. A writer that is held back may still have a
-//! lock on another key, for which one of the earlier writers waits. So after two lost attempts the
-//! claim lets all of them pass, and counts from the third; again after four more, eight more, and
-//! so on. At a fixed interval, each group of writers would keep the owner losing until the next.
+//! lock on another key, for which one of the earlier writers waits. The deadlock detector then
+//! lets it pass. But that does not see the prewrites of those writers, which poll. So after two
+//! lost attempts the claim lets all writers pass, and counts from the third; again after four more,
+//! eight more, and so on. At a fixed interval, each group would keep the owner losing.
 //!
 //! Reservations only decide who waits. They are in the memory of one store, and if they are lost or
 //! at the wrong store, a transaction has one more conflict.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_channel::oneshot;
 use kiva_api::store::Reserve;
-use kiva_base::{IgnorePoison, KeyRange, Moment, Timestamp};
+use kiva_base::deadlock::ReservationWait;
+use kiva_base::error::WaitFor;
+use kiva_base::{Key, KeyRange, Moment, Timestamp};
 
 use crate::limits::{LOCK_WAIT_MAX, RESERVATIONS_SIZE_MAX};
 
@@ -40,29 +41,23 @@ use crate::limits::{LOCK_WAIT_MAX, RESERVATIONS_SIZE_MAX};
 const OVERHEAD: usize = 128;
 
 /// Reservations of one store.
-#[derive(Default)]
-pub(crate) struct Reservations {
-    /// Number of entries. Mostly zero, which saves writers taking the mutex.
-    count: AtomicUsize,
-    state: Mutex<State>,
-}
-
+///
 /// Invariant: `size` is the sum of the sizes of all footprints.
 #[derive(Default)]
-struct State {
+pub(super) struct Reservations {
     by_age: BTreeMap<Timestamp, Reservation>,
     size: usize,
+    /// Ages of those that have ended or let more writers pass, until their waiters are woken.
+    pub(super) relaxed: Vec<Timestamp>,
 }
 
 struct Reservation {
     footprint: Arc<Footprint>,
     expires: Moment,
     claim: Option<Claim>,
-    /// Dropped with the reservation, which wakes those who wait for it.
-    waiters: Vec<oneshot::Sender<()>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Default)]
 struct Claim {
     /// Start timestamp of the last attempt that has let earlier writers pass. Later ones wait.
     since: Timestamp,
@@ -72,6 +67,10 @@ struct Claim {
     attempts: u64,
     /// Time beyond which no attempt extends the claim.
     ends: Moment,
+    /// Later writers that pass all the same.
+    exempt: BTreeSet<Timestamp>,
+    /// Holders of the locks for which the current attempt was refused.
+    blocked_by: BTreeSet<Timestamp>,
 }
 
 /// Keys that a transaction reads and writes.
@@ -82,18 +81,17 @@ pub(crate) struct Footprint {
 }
 
 /// Reservation that a command waits for.
-pub(crate) struct ReservationWait {
-    /// Completes when it is released.
-    pub(crate) released: oneshot::Receiver<()>,
+pub(crate) struct RivalReservation {
+    pub(crate) age: Timestamp,
     /// Time at which the command has to look again, because nobody releases an expired one.
     pub(crate) expires: Moment,
 }
 
 /// Result of an attempt to get the turn.
-pub(crate) enum Turn {
+pub(crate) enum Turn<Wait> {
     Granted,
     /// An older rival goes first.
-    Behind(ReservationWait),
+    Behind(Wait),
     /// The store has no memory for another reservation.
     Declined,
 }
@@ -114,7 +112,7 @@ impl Footprint {
     }
 
     /// Returns true if the transaction reads or writes this key.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         self.reads.iter().chain(&self.writes).any(|range| range.contains(key))
     }
 
@@ -129,131 +127,137 @@ impl Footprint {
 }
 
 impl Reservations {
-    /// Returns true if there are none.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::Relaxed) == 0
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_age.is_empty()
+    }
+
+    pub(super) fn remove_expired(&mut self, now: Moment) {
+        for (age, expired) in self.by_age.extract_if(.., |_, it| it.expires <= now) {
+            self.size -= expired.footprint.size;
+            self.relaxed.push(age);
+        }
     }
 
     /// Adds or updates a reservation. If it is granted, it lasts for `hold`.
-    pub(crate) fn queue(
-        &self,
+    pub(super) fn queue(
+        &mut self,
         age: Timestamp,
         footprint: &Arc<Footprint>,
         hold: Duration,
         now: Moment,
-    ) -> Turn {
-        self.update(now, |state| {
-            let own = state.by_age.get(&age).map_or(0, |own| own.footprint.size);
-            let size = state.size - own + footprint.size;
-            if size > RESERVATIONS_SIZE_MAX {
-                return Turn::Declined;
-            }
-            state.size = size;
-            // Each waits for the rival just before it, so a release wakes one and not all.
-            let mut older = state.by_age.range_mut(..age).rev().map(|(_, other)| other);
-            let rival = older.find(|other| other.footprint.is_rival_of(footprint));
-            let wait = rival.map(Reservation::wait);
-            let own = state.by_age.entry(age).or_insert_with(|| Reservation {
-                footprint: footprint.clone(),
-                expires: now,
-                claim: None,
-                waiters: Vec::new(),
-            });
-            own.footprint = footprint.clone();
-            let Some(wait) = wait else {
-                own.hold(hold, now);
-                return Turn::Granted;
-            };
-            // The rival may be one of the writers that the claim holds back.
-            if own.claim.take().is_some() {
-                own.waiters.clear();
-            }
-            own.expires = now + 2 * LOCK_WAIT_MAX;
-            Turn::Behind(wait)
-        })
+    ) -> Turn<RivalReservation> {
+        let own = self.by_age.get(&age).map_or(0, |own| own.footprint.size);
+        let size = self.size - own + footprint.size;
+        if size > RESERVATIONS_SIZE_MAX {
+            return Turn::Declined;
+        }
+        self.size = size;
+        // Each waits for the rival just before it, so a release wakes one and not all.
+        let rival =
+            self.by_age.range(..age).rfind(|(_, other)| other.footprint.is_rival_of(footprint));
+        let rival =
+            rival.map(|(age, other)| RivalReservation { age: *age, expires: other.expires });
+        let own = self.by_age.entry(age).or_insert_with(|| Reservation {
+            footprint: footprint.clone(),
+            expires: now,
+            claim: None,
+        });
+        own.footprint = footprint.clone();
+        let Some(rival) = rival else {
+            own.hold(hold, now);
+            return Turn::Granted;
+        };
+        // The rival may be one of the writers that the claim holds back.
+        if own.claim.take().is_some() {
+            self.relaxed.push(age);
+        }
+        own.expires = now + 2 * LOCK_WAIT_MAX;
+        Turn::Behind(rival)
     }
 
     /// Holds back the writers that start after the attempt of `start_ts`. No effect after a
     /// release.
-    pub(crate) fn claim(&self, age: Timestamp, start_ts: Timestamp, hold: Duration, now: Moment) {
-        self.update(now, |state| {
-            let Some(own) = state.by_age.get_mut(&age) else { return };
-            let attempts = u64::from(start_ts > age);
-            let ends = now + Reserve::HOLD_MAX;
-            let first = Claim { since: start_ts, owner: start_ts, attempts, ends };
-            let claim = own.claim.get_or_insert(first);
-            if start_ts > claim.owner {
-                claim.owner = start_ts;
-                claim.attempts += 1;
-                if (claim.attempts + 1).is_power_of_two() {
-                    claim.since = start_ts;
-                    own.waiters.clear();
-                }
+    pub(super) fn claim(
+        &mut self,
+        age: Timestamp,
+        start_ts: Timestamp,
+        hold: Duration,
+        now: Moment,
+    ) {
+        let Some(own) = self.by_age.get_mut(&age) else { return };
+        let attempts = u64::from(start_ts > age);
+        let ends = now + Reserve::HOLD_MAX;
+        let first = Claim { since: start_ts, owner: start_ts, attempts, ends, ..Claim::default() };
+        let claim = own.claim.get_or_insert(first);
+        if start_ts > claim.owner {
+            claim.owner = start_ts;
+            claim.attempts += 1;
+            claim.blocked_by.clear();
+            if (claim.attempts + 1).is_power_of_two() {
+                claim.since = start_ts;
+                self.relaxed.push(age);
             }
-            own.hold(hold, now);
-        });
+        }
+        own.hold(hold, now);
+    }
+
+    /// Lets a transaction pass the claim of `age`, with all its requests.
+    pub(super) fn exempt(&mut self, age: Timestamp, txn: Timestamp) {
+        if let Some(claim) = self.by_age.get_mut(&age).and_then(|it| it.claim.as_mut()) {
+            claim.exempt.insert(txn);
+        }
+    }
+
+    /// Notes that a request of `txn` was refused for a lock. Its client then polls.
+    pub(super) fn on_refused(&mut self, txn: Timestamp, holders: Vec<Timestamp>) {
+        let mut claims = self.by_age.values_mut().filter_map(|it| it.claim.as_mut());
+        if let Some(claim) = claims.find(|claim| claim.owner == txn) {
+            claim.blocked_by.extend(holders);
+        }
     }
 
     /// Removes a reservation, if it exists.
-    pub(crate) fn release(&self, age: Timestamp, now: Moment) {
-        self.update(now, |state| {
-            if let Some(removed) = state.by_age.remove(&age) {
-                state.size -= removed.footprint.size;
-            }
-        });
+    pub(super) fn release(&mut self, age: Timestamp) {
+        if let Some(removed) = self.by_age.remove(&age) {
+            self.size -= removed.footprint.size;
+            self.relaxed.push(age);
+        }
     }
 
-    /// Returns the number of older reservations. It falls while the queue moves.
-    pub(crate) fn older_than(&self, age: Timestamp) -> usize {
-        self.state().by_age.range(..age).count()
+    pub(super) fn older_than(&self, age: Timestamp) -> usize {
+        self.by_age.range(..age).count()
     }
 
-    /// Returns a claim that a write of the transaction of `start_ts` has to wait for.
-    pub(crate) fn blocking_claim(
+    /// Returns a claim that a write of `txn` has to wait for, with one of its keys in it.
+    pub(super) fn blocking_claim<'k>(
         &self,
-        start_ts: Timestamp,
-        writes_into: impl Fn(&Footprint) -> bool,
-        now: Moment,
-    ) -> Option<ReservationWait> {
-        self.update(now, |state| {
-            let holds_back = |claim: Claim| start_ts > claim.since && start_ts != claim.owner;
-            let mut all = state.by_age.values_mut();
-            all.find(|it| it.claim.is_some_and(holds_back) && writes_into(&it.footprint))
-                .map(Reservation::wait)
+        txn: Timestamp,
+        keys: &'k [Key],
+    ) -> Option<(RivalReservation, &'k Key)> {
+        let holds_back =
+            |it: &&Claim| txn > it.since && txn != it.owner && !it.exempt.contains(&txn);
+        self.by_age.iter().find_map(|(age, it)| {
+            it.claim.as_ref().filter(holds_back)?;
+            let key = keys.iter().find(|key| it.footprint.contains(key.as_bytes()))?;
+            Some((RivalReservation { age: *age, expires: it.expires }, key))
         })
     }
 
-    /// Removes expired reservations, and then makes a change.
-    fn update<T>(&self, now: Moment, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state();
-        let State { by_age, size } = &mut *state;
-        for (_, expired) in by_age.extract_if(.., |_, it| it.expires <= now) {
-            *size -= expired.footprint.size;
-        }
-        let result = change(&mut state);
-        self.count.store(state.by_age.len(), Ordering::Relaxed);
-        result
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().ignore_poison()
+    /// Returns the edges from each claim to the transactions that must end before it does.
+    pub(super) fn edges(&self) -> impl Iterator<Item = WaitFor> {
+        let claims = self.by_age.iter().filter_map(|(age, it)| Some((*age, it.claim.as_ref()?)));
+        claims.flat_map(|(age, claim)| {
+            let awaited =
+                claim.blocked_by.iter().chain([&claim.owner]).filter(move |it| **it != age);
+            awaited.map(move |txn| ReservationWait::Turn.edge(age, *txn))
+        })
     }
 }
 
 impl Reservation {
     fn hold(&mut self, hold: Duration, now: Moment) {
         let expires = now + hold.min(Reserve::HOLD_MAX);
-        self.expires = self.claim.map_or(expires, |claim| claim.ends.min(expires));
-    }
-
-    fn wait(&mut self) -> ReservationWait {
-        // Only before the list grows, which keeps the cost per waiter constant.
-        if self.waiters.len() == self.waiters.capacity() {
-            self.waiters.retain(|waiter| !waiter.is_canceled());
-        }
-        let (waiter, released) = oneshot::channel();
-        self.waiters.push(waiter);
-        ReservationWait { released, expires: self.expires }
+        self.expires = self.claim.as_ref().map_or(expires, |claim| claim.ends.min(expires));
     }
 }
 

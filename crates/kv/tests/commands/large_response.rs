@@ -1,7 +1,5 @@
 //! Responses above the limit: the split of the region, and what stays refused.
 
-use std::time::Duration;
-
 use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawScan};
 use kiva_base::error::Assertion;
@@ -9,6 +7,7 @@ use kiva_base::{Key, KeyRange, Region, RegionError, Timestamp, codec};
 use kiva_engine::Order;
 use kiva_kv::{
     ApiVersion, CommandContext, Error, Executor, Options, ReadCommand, Refusal, RefusalReason,
+    WaitPolicy,
 };
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::limits::PAIR_MEMORY;
@@ -172,7 +171,7 @@ fn reads_of_keys_split_at_encoded_keys() {
     let Fixture { store, executor } = Fixture::committed(40);
     let locked = keys(40).into_iter().map(|key| (key, Assertion::None)).collect();
     let lock = PessimisticLock { keys: locked, ..lock_request("r000", 30) };
-    let refused = block_on(executor.lock(&store.ctx, lock, Duration::ZERO));
+    let refused = block_on(executor.lock(&store.ctx, lock, WaitPolicy::Fail));
     assert_eq!(starts(&new_regions(refused)), expected_starts());
 }
 

@@ -9,8 +9,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
 use kiva_base::{Key, RegionId, Timestamp};
-use kiva_kv::Options;
 use kiva_kv::limits::LOCK_WAIT_MAX;
+use kiva_kv::{Options, WaitPolicy};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::outcome::KeyResult;
@@ -21,7 +21,7 @@ use kiva_txn::{
 use crate::requests::{self, lock_request};
 
 fn lock(store: &Store, key: &str, txn: u64, timeout: Duration) -> KeyResult<Vec<LockedKey>> {
-    let future = store.executor.lock(&store.ctx, lock_request(key, txn), timeout);
+    let future = store.executor.lock(&store.ctx, lock_request(key, txn), WaitPolicy::Wait(timeout));
     block_on(future).expect("the store works")
 }
 
@@ -75,7 +75,7 @@ fn forced_lock_requests_are_granted_in_order_of_arrival() {
     lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
     let request = |txn| {
         let command = PessimisticLock { is_forced: true, ..lock_request("k", txn) };
-        Box::pin(store.executor.lock(&store.ctx, command, LOCK_WAIT_MAX))
+        Box::pin(store.executor.lock(&store.ctx, command, WaitPolicy::DEFAULT))
     };
     let waits = |txn| store.executor.lock_waits().iter().any(|wait| wait.txn == Timestamp(txn));
     let start_waiting = |txn| {
@@ -104,7 +104,7 @@ fn a_waiter_keeps_its_place_while_its_client_requests_the_lock_again() {
     let request = |txn, for_update_ts| {
         let for_update_ts = Timestamp(for_update_ts);
         let command = PessimisticLock { for_update_ts, ..lock_request("k", txn) };
-        Box::pin(store.executor.lock(&store.ctx, command, LOCK_WAIT_MAX))
+        Box::pin(store.executor.lock(&store.ctx, command, WaitPolicy::DEFAULT))
     };
     let waits = |txn| store.executor.lock_waits().iter().any(|wait| wait.txn == Timestamp(txn));
     let start_waiting = |txn| {
@@ -174,7 +174,7 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
                 let (for_update_ts, found) = loop {
                     let for_update_ts = Timestamp(now.load(Ordering::SeqCst));
                     let command = PessimisticLock { for_update_ts, ..lock_request("n", txn) };
-                    let future = store.executor.lock(&store.ctx, command, LOCK_WAIT_MAX);
+                    let future = store.executor.lock(&store.ctx, command, WaitPolicy::DEFAULT);
                     match block_on(future).expect("the store works") {
                         Ok(found) => break (for_update_ts, found),
                         Err(KeyError::Conflict { .. }) => {}
@@ -295,7 +295,7 @@ fn start_lock_wait(
     command: PessimisticLock,
 ) -> LocalBoxFuture<'_, Result<KeyResult<Vec<LockedKey>>, kiva_kv::Error>> {
     let txn = command.start_ts;
-    let mut future = store.executor.lock(&store.ctx, command, LOCK_WAIT_MAX).boxed_local();
+    let mut future = store.executor.lock(&store.ctx, command, WaitPolicy::DEFAULT).boxed_local();
     while !store.executor.lock_waits().iter().any(|wait| wait.txn == txn) {
         let polled = block_on(async { futures_util::poll!(&mut future) });
         assert!(polled.is_pending(), "{txn} does not wait: {polled:?}");
@@ -309,7 +309,7 @@ fn shared_lock_request(key: &str, txn: u64) -> PessimisticLock {
 }
 
 fn lock_shared(store: &Store, key: &str, txn: u64) {
-    let future = store.executor.lock(&store.ctx, shared_lock_request(key, txn), Duration::ZERO);
+    let future = store.executor.lock(&store.ctx, shared_lock_request(key, txn), WaitPolicy::Fail);
     block_on(future).expect("the store works").expect("it is shared");
 }
 
@@ -383,7 +383,8 @@ fn a_thousand_transactions_share_a_lock_and_further_ones_wait() {
     let share = |txn| {
         let shared = PessimisticLock { is_shared: true, ..lock_request("parent", txn) };
         let shared = PessimisticLock { primary: "child".into(), returns_values: false, ..shared };
-        block_on(store.executor.lock(&store.ctx, shared, Duration::ZERO)).expect("the store works")
+        block_on(store.executor.lock(&store.ctx, shared, WaitPolicy::Fail))
+            .expect("the store works")
     };
     for txn in 1..=1_000 {
         share(txn).expect("there is room");

@@ -10,6 +10,7 @@ use kiva_api::store::{PessimisticAction, StatusAction};
 use kiva_base::error::KeyError;
 use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
 use kiva_kv::Error;
+use kiva_kv::WaitPolicy;
 use kiva_kv::limits::PRIMARY_WAIT_MAX;
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::outcome::KeyResult;
@@ -103,7 +104,8 @@ fn an_unmet_lock_is_reported_if_it_limits_the_safe_timestamp() {
 fn an_expired_pessimistic_lock_met_by_a_writer_is_reported() {
     let store = Store::new();
     let lock = |start_ts: Timestamp| {
-        let future = store.executor.lock(&store.ctx, lock_request("k", start_ts.0), Duration::ZERO);
+        let future =
+            store.executor.lock(&store.ctx, lock_request("k", start_ts.0), WaitPolicy::Fail);
         block_on(future).expect("the store works")
     };
     lock(START).expect("the key is unlocked");
@@ -181,7 +183,7 @@ fn a_status_check_reports_a_primary_that_never_appears() {
 /// Locks a primary, and returns the check of a client that meets one of its locks too late.
 fn expired_pessimistic_lock(store: &Store) -> CheckStatus {
     let request = lock_request("primary", START.0);
-    let locked = block_on(store.executor.lock(&store.ctx, request, Duration::ZERO));
+    let locked = block_on(store.executor.lock(&store.ctx, request, WaitPolicy::Fail));
     locked.expect("the store works").expect("the key is unlocked");
     CheckStatus {
         current_ts: at(START_MS + TTL_MS + 1),

@@ -13,7 +13,9 @@ use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
 use kiva_kv::admission::AdmissionClass;
 use kiva_kv::limits::LONG_READS_MAX;
-use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options};
+use kiva_kv::{
+    ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options, WaitPolicy,
+};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_testkit::stepped::{SLOW_FROM, ThreadedStore as Store};
 use kiva_txn::{
@@ -229,7 +231,7 @@ fn a_transactional_response_is_complete_or_refused() {
     let lock = |count| {
         let keys = vec![(keys[0].clone(), Assertion::None); count];
         let lock = PessimisticLock { keys, ..lock_request("k00", 30) };
-        block_on(executor.lock(&store.ctx, lock, Duration::ZERO)).map(|locked| locked.is_ok())
+        block_on(executor.lock(&store.ctx, lock, WaitPolicy::Fail)).map(|locked| locked.is_ok())
     };
     assert!(is_too_large(lock(11)));
     assert_eq!(lock(10).ok(), Some(true));

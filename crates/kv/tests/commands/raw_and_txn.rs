@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_executor::block_on;
@@ -15,6 +14,7 @@ use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_kv::Flashback;
+use kiva_kv::WaitPolicy;
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::classify::{is_txn_record, may_be_txn_key};
 use kiva_txn::gc::gc_range;
@@ -700,7 +700,7 @@ fn at_cluster_version_1_commands_with_new_records_are_refused_by_name() {
     let import = WriteVersions { start_ts, commit_ts, pairs: vec![("k".into(), Some(long("v")))] };
     let flashback = Flashback { start: "a".into(), end: "z".into(), version, start_ts };
     for (result, feature) in [
-        (block_on(executor.lock(ctx, lock, Duration::ZERO)).map(drop), "shared-locks"),
+        (block_on(executor.lock(ctx, lock, WaitPolicy::Fail)).map(drop), "shared-locks"),
         (block_on(executor.write(ctx, prewrite)).map(drop), "shared-locks"),
         (block_on(executor.write(ctx, import)), "bulk-import"),
         (block_on(executor.prepare_flashback(ctx, &flashback)), "flashback"),

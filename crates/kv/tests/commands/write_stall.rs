@@ -10,7 +10,7 @@ use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut};
 use kiva_base::error::DEADLINE_EXCEEDED;
 use kiva_base::{Clock, RegionError, RegionId, Timestamp};
 use kiva_engine::Cf;
-use kiva_kv::{ApiVersion, CommandContext, Error};
+use kiva_kv::{ApiVersion, CommandContext, Error, WaitPolicy};
 use kiva_raftlog::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY};
 use kiva_testkit::engine::TestEngine;
 use kiva_testkit::stepped::ThreadedStore as Store;
@@ -98,7 +98,7 @@ fn a_lock_in_the_log_is_granted_before_it_is_applied() {
     let mut number = 0;
     while store.executor.stats().proposed < proposed + 3 {
         let command = lock_request(&format!("{number:0>4000}"), 1);
-        let locked = block_on(store.executor.lock(&store.ctx, command, Duration::ZERO));
+        let locked = block_on(store.executor.lock(&store.ctx, command, WaitPolicy::Fail));
         locked.expect("the store works").expect("the key is unlocked");
         number += 1;
     }

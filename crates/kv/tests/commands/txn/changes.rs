@@ -2,6 +2,7 @@
 
 use kiva_api::store::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
 use kiva_base::{Clock, RegionId};
+use kiva_kv::WaitPolicy;
 use kiva_kv::limits::HORIZON_AHEAD_MAX_MS;
 use kiva_txn::CommitMode;
 
@@ -111,7 +112,7 @@ fn an_interval_has_its_puts_and_deletes_and_nothing_else() {
 fn only_locks_that_may_commit_in_the_interval_block_it() {
     with_and_without_index(|store, t| {
         let locking = requests::lock_request("p", t + 1);
-        block_on(store.executor.lock(&store.ctx, locking, Default::default()))
+        block_on(store.executor.lock(&store.ctx, locking, WaitPolicy::Fail))
             .expect("the store works")
             .expect("not locked");
         write(store, prewrite(&[("a", "1")], t + 5)).expect("no conflict");

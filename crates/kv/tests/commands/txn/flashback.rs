@@ -1,6 +1,7 @@
 //! Flashback of one region.
 
 use kiva_kv::Flashback;
+use kiva_kv::WaitPolicy;
 use kiva_txn::{CommitMode, ScanLock, WriteVersions};
 
 use super::*;
@@ -64,7 +65,7 @@ fn a_flashback_restores_its_range_and_keeps_the_history() {
     let before = scan(&store, Order::Forward, usize::MAX, 45);
     write(&store, prewrite(&[("kept", "4"), ("locked", &long)], 40)).unwrap();
     let in_memory =
-        store.executor.lock(&store.ctx, requests::lock_request("p", 41), <_>::default());
+        store.executor.lock(&store.ctx, requests::lock_request("p", 41), WaitPolicy::Fail);
     block_on(in_memory).unwrap().unwrap();
 
     prepare(&mut store, &request()).unwrap();

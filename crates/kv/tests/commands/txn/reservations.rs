@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures_executor::block_on;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kiva_api::store::{AtomicCommit, PessimisticLock, PessimisticRollback, Reserve};
-use kiva_base::{Clock, KeyRange, RegionError, Timestamp};
+use kiva_api::store::{AtomicCommit, LockScan, PessimisticLock, PessimisticRollback, Reserve};
+use kiva_base::deadlock::{ReservationWait, find_cycle};
+use kiva_base::{Clock, KeyError, KeyRange, RegionError, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{CommandContext, CommandKind, CommandStage, Error};
+use kiva_kv::{CommandContext, CommandKind, CommandStage, Error, WaitPolicy};
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::MutationOp;
 
@@ -61,7 +62,7 @@ fn start(store: &Store, kind: CommandKind) -> LocalBoxFuture<'_, bool> {
                 executor.write(ctx, write).await.expect("the store works").is_ok()
             }
             CommandKind::PessimisticLock => executor
-                .lock(ctx, lock_request("k", 10), LOCK_WAIT_MAX)
+                .lock(ctx, lock_request("k", 10), WaitPolicy::DEFAULT)
                 .await
                 .expect("the store works")
                 .is_ok(),
@@ -123,6 +124,96 @@ fn an_atomic_commit_waits_for_every_lock_but_its_own() {
     }
     release(5);
     assert!(block_on(commit));
+}
+
+/// Returns a store on which an older transaction has locked or reserved the existing key `k`.
+fn store_with(blocker: &str) -> Store {
+    let store = leader_store();
+    deliver_timestamp(&store, 50);
+    super::import::import(&store, 2, [("k".into(), Some("v".into()))]);
+    match blocker {
+        "lock" => assert!(matches!(store.write(lock_request("k", AGE.0)), Ok(Ok(_)))),
+        "claim" => claim_all_keys(&store),
+        _ => {}
+    }
+    store
+}
+
+/// The clock moves only once a request is in the wait table, so no other one has waited.
+#[test]
+fn every_policy_meets_every_blocker() {
+    let timeout = Duration::from_millis(30);
+    for (policy, outcomes) in [
+        (WaitPolicy::Wait(timeout), ["granted", "locked", "busy"]),
+        (WaitPolicy::Fail, ["granted", "locked", "reserved"]),
+        (WaitPolicy::Overtake, ["granted", "locked", "granted"]),
+    ] {
+        for (blocker, expected) in ["none", "lock", "claim"].into_iter().zip(outcomes) {
+            let store = store_with(blocker);
+            let Store { executor, clock, .. } = &store;
+            let deadline = Some(clock.now() + LOCK_WAIT_MAX);
+            let ctx = CommandContext { deadline, ..store.ctx.clone() };
+            let mut lock = pin!(executor.lock(&ctx, lock_request("k", 10), policy));
+            let outcome = loop {
+                match lock.as_mut().now_or_never() {
+                    Some(Ok(Ok(_))) => break "granted",
+                    Some(Ok(Err(KeyError::Locked(it)))) if it.is_reservation() => break "reserved",
+                    Some(Ok(Err(KeyError::Locked(_)))) => break "locked",
+                    Some(Err(Error::Region(RegionError::ServerIsBusy { .. }))) => break "busy",
+                    Some(other) => panic!("{other:?}"),
+                    None if executor.waits().is_empty() => {}
+                    None => clock.advance(timeout),
+                }
+            };
+            let totals = executor.totals();
+            let waited_us =
+                totals.of(CommandKind::PessimisticLock).stage(CommandStage::LockWait).sum;
+            let waits = policy == WaitPolicy::Wait(timeout) && blocker != "none";
+            assert_eq!(
+                (outcome, waited_us),
+                (expected, u64::from(waits) * 30_000),
+                "{policy:?}, {blocker}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_locking_scan_skips_every_blocker() {
+    for (blocker, found) in [("none", 1), ("lock", 0), ("claim", 0)] {
+        let store = store_with(blocker);
+        let start_ts = Timestamp(10);
+        let request = LockScan {
+            start: "a".into(),
+            end: "z".into(),
+            limit: 1,
+            primary: None,
+            start_ts,
+            ttl_ms: 3_000,
+            for_update_ts: start_ts,
+        };
+        let page = block_on(store.executor.lock_scan(&store.ctx, request)).unwrap().unwrap();
+        assert_eq!(page.pairs.len(), found, "{blocker}");
+    }
+}
+
+#[test]
+fn a_writer_passes_a_claim_whose_owner_waits_for_its_lock() {
+    let store = store_with("none");
+    store.write(lock_request("other", 10)).unwrap().unwrap();
+    claim_all_keys(&store);
+    let mut writer = start(&store, CommandKind::Prewrite);
+    assert!(writer.as_mut().now_or_never().is_none());
+    let cycle = || {
+        let waits = store.executor.waits();
+        let own =
+            waits.iter().find(|it| ReservationWait::of(it) == Some(ReservationWait::Claim))?;
+        find_cycle(own, |txn| waits.iter().filter(|it| it.txn == txn).cloned().collect())
+    };
+    assert_eq!(cycle(), None);
+    store.write(prewrite(&[("other", MutationOp::Delete)], AGE.0)).unwrap().unwrap_err();
+    store.executor.break_deadlock(cycle().expect("the owner polls for the lock"));
+    assert!(block_on(writer));
 }
 
 kiva_testkit::witnesses! {

@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::Either;
@@ -13,8 +12,7 @@ use kiva_api::store::{
 };
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::Timestamp;
-use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{CommandContext, DeleteVersions, Dispatch, Error};
+use kiva_kv::{CommandContext, DeleteVersions, Dispatch, Error, WaitPolicy};
 use kiva_proto::kvrpcpb::*;
 
 use super::{MethodFuture, Methods};
@@ -178,7 +176,7 @@ impl Methods {
         request: PessimisticLockRequest,
     ) -> Result<PessimisticLockResponse, Error> {
         let target = self.target(&request.context);
-        let lock_wait = lock_wait(request.wait_timeout);
+        let policy = WaitPolicy::of_timeout(request.wait_timeout);
         let mut command = match PessimisticLock::decode(request) {
             Ok(command) => command,
             Err(error) => return Ok(encode_locked_keys(LockReplyForm::Empty, Err(error))),
@@ -187,31 +185,7 @@ impl Methods {
             command.tag = Bytes::new();
         }
         let form = LockReplyForm::of(&command);
-        let locked = pin!(self.executor.lock(&target, command, lock_wait));
+        let locked = pin!(self.executor.lock(&target, command, policy));
         Ok(encode_locked_keys(form, self.wakeups.wait_for(locked).await?))
-    }
-}
-
-/// Longest wait for a lock: negative means none, zero the default.
-fn lock_wait(wait_timeout_ms: i64) -> Duration {
-    match u64::try_from(wait_timeout_ms) {
-        Ok(0) => LOCK_WAIT_MAX,
-        Ok(wait_ms) => Duration::from_millis(wait_ms).min(LOCK_WAIT_MAX),
-        Err(_) => Duration::ZERO,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lock_waits_are_bounded_by_the_request_and_the_limit() {
-        let ms = Duration::from_millis;
-        for (wait_timeout, waited) in
-            [(-1, ms(0)), (0, LOCK_WAIT_MAX), (7, ms(7)), (60_000, LOCK_WAIT_MAX)]
-        {
-            assert_eq!(lock_wait(wait_timeout), waited, "{wait_timeout}");
-        }
     }
 }

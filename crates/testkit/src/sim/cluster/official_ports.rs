@@ -3,8 +3,7 @@
 use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Key, RegionError, RegionId};
-use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{CommandContext, Error, Executor, KeyMode};
+use kiva_kv::{CommandContext, Error, Executor, KeyMode, WaitPolicy};
 use kiva_raftstore::limits::PROPOSAL_TIMEOUT_TICKS;
 use kiva_raftstore::options::Options;
 
@@ -57,7 +56,7 @@ pub(super) async fn execute(
     let command = Box::pin(async {
         match request {
             KvRequest::PessimisticLock(lock) => {
-                executor.lock(target, lock, LOCK_WAIT_MAX).await.map(KvReply::PessimisticLock)
+                executor.lock(target, lock, WaitPolicy::DEFAULT).await.map(KvReply::PessimisticLock)
             }
             request => store_service::execute(executor, target, &[], request).await,
         }
