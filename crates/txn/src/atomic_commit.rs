@@ -20,6 +20,7 @@ use kiva_base::error::{ConflictReason, KeyError};
 use kiva_base::{EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
+use crate::conflict::{IntendedWrite, RecordTimes};
 use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::lock::Lock;
@@ -77,8 +78,8 @@ struct CommitBatch<'a> {
 struct KeyState {
     encoded: EncodedKey,
     lock: Option<Lock>,
-    /// Timestamp of the newest record of any kind, and the start timestamp in it.
-    newest: (Timestamp, Timestamp),
+    /// Newest record of any kind.
+    newest: RecordTimes,
     /// Commit timestamps of the batch's transactions, by their start timestamps.
     commits: BTreeMap<Timestamp, Timestamp>,
     /// Latest value; `None` until it is needed.
@@ -117,7 +118,7 @@ impl<'a> CommitBatch<'a> {
             return Ok(Err(refusal));
         }
         let Some(max_ts) = self.bounds.max_ts else { return Ok(Ok(Timestamp::ZERO)) };
-        let newest = request.keys().map(|key| self.keys[key].newest.0);
+        let newest = request.keys().map(|key| self.keys[key].newest.commit_ts);
         let commit_ts = newest.fold(max_ts.max(start_ts), Ord::max).next();
         let commit_ts = commit_ts.max(request.min_commit_ts);
         let changes = match self.evaluate(request, commit_ts)? {
@@ -138,28 +139,21 @@ impl<'a> CommitBatch<'a> {
         if start_ts.prev() < self.bounds.gc_watermark {
             return Ok(Some(KeyError::TooOld { as_of: start_ts }));
         }
-        let conflict = |key: &Key, (conflict_commit_ts, conflict_start_ts), reason| {
-            let key = key.clone();
-            let primary = key.clone();
-            Ok(Some(KeyError::Conflict {
-                start_ts,
-                conflict_start_ts,
-                conflict_commit_ts,
-                key,
-                primary,
-                reason,
-            }))
-        };
+        let write = |key| IntendedWrite { start_ts, key, primary: key };
         for key in request.keys() {
             if self.keys[key].is_rolled_back(&self.reader, start_ts)? {
-                return conflict(key, (start_ts, start_ts), ConflictReason::SelfRolledBack);
+                let rollback = RecordTimes { commit_ts: start_ts, start_ts };
+                return Ok(write(key).conflict(rollback, ConflictReason::SelfRolledBack));
             }
         }
         for mutation in &request.mutations {
             let KeyState { newest, lock, .. } = &self.keys[&mutation.key];
             // Under its own lock the transaction can still commit, by another process.
-            if newest.0 > start_ts && lock.as_ref().is_none_or(|lock| lock.start_ts != start_ts) {
-                return conflict(&mutation.key, *newest, ConflictReason::Optimistic);
+            if lock.as_ref().is_none_or(|lock| lock.start_ts != start_ts)
+                && let Some(conflict) =
+                    write(&mutation.key).conflict(*newest, ConflictReason::Optimistic)
+            {
+                return Ok(Some(conflict));
             }
         }
         let lock = request.keys().find_map(|key| Some(self.keys[key].lock.as_ref()?.info(key)));
@@ -235,7 +229,7 @@ impl<'a> CommitBatch<'a> {
             // It may come from this batch, which the snapshot lacks.
             Some(_) => self.writer.put_write(&state.encoded, commit_ts, &write),
         }
-        state.newest = (commit_ts, start_ts);
+        state.newest = RecordTimes { commit_ts, start_ts };
         state.commits.insert(start_ts, commit_ts);
         match change {
             KeyChange::Put(value) => state.value = Some(Some(value)),
@@ -255,7 +249,7 @@ impl KeyState {
         from: Timestamp,
         txns: &BTreeSet<Timestamp>,
     ) -> Result<Self, TxnError> {
-        let mut newest = (Timestamp::ZERO, Timestamp::ZERO);
+        let mut newest = RecordTimes::default();
         let mut commits = BTreeMap::new();
         let mut records = reader.records(&encoded, Timestamp::MAX);
         while let Some((commit_ts, write)) = records.next()? {
@@ -263,7 +257,7 @@ impl KeyState {
             if is_rollback && is_out_of_reach(write.start_ts, from) {
                 continue;
             }
-            newest = newest.max((commit_ts, write.start_ts));
+            newest = newest.max(RecordTimes { commit_ts, start_ts: write.start_ts });
             if commit_ts < from {
                 break;
             }
@@ -281,7 +275,7 @@ impl KeyState {
         reader: &MvccReader<'_>,
         start_ts: Timestamp,
     ) -> Result<bool, TxnError> {
-        if self.newest.0 < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
+        if self.newest.commit_ts < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
             return Ok(false);
         }
         is_rolled_back(reader, &self.encoded, start_ts)

@@ -122,6 +122,7 @@ pub mod write;
 
 mod changed_keys;
 pub mod classify;
+mod conflict;
 mod cursor;
 mod long_values;
 pub mod read_rules;

@@ -48,6 +48,7 @@ use kiva_base::error::{Assertion, ConflictReason, KeyError, LockKind};
 use kiva_base::{ClusterVersion, EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
+use crate::conflict::{IntendedWrite, RecordTimes};
 use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::outcome::{Outcome, TxnError};
@@ -392,22 +393,13 @@ impl<'a> PrewriteChecker<'a> {
         let (commit_ts, write) = newest?;
         let is_own_rollback =
             write.rolls_back(start_ts, *commit_ts) && !flaw::has(TxnFlaw::PrewriteAfterRollback);
-        if *commit_ts <= start_ts && !is_own_rollback || flaw::has(TxnFlaw::PrewriteIgnoresConflict)
-        {
-            return None;
-        }
-        Some(KeyError::Conflict {
-            start_ts,
-            conflict_start_ts: write.start_ts,
-            conflict_commit_ts: *commit_ts,
-            key: key.clone(),
-            primary: self.request.primary.clone(),
-            reason: match is_own_rollback {
-                true => ConflictReason::SelfRolledBack,
-                false if self.request.for_update_ts.is_zero() => ConflictReason::Optimistic,
-                false => ConflictReason::LazyUniquenessCheck,
-            },
-        })
+        let reason = match is_own_rollback {
+            true => ConflictReason::SelfRolledBack,
+            false if self.request.for_update_ts.is_zero() => ConflictReason::Optimistic,
+            false => ConflictReason::LazyUniquenessCheck,
+        };
+        let record = RecordTimes { commit_ts: *commit_ts, start_ts: write.start_ts };
+        IntendedWrite { start_ts, key, primary: &self.request.primary }.conflict(record, reason)
     }
 
     /// Looks up the transaction's own commit record before the request fails.
