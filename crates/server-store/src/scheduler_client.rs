@@ -6,12 +6,14 @@ mod channel;
 mod connect;
 mod error;
 mod metrics;
+mod timestamps;
 mod users;
 
 use std::future::ready;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_api::store::RangeChange;
 use kiva_base::clock::BoxFuture;
@@ -31,11 +33,9 @@ use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::*;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
 use kiva_raftstore::split::NewRegionIds;
-use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::{Store, wire};
-use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use error::{check_header, rpc_error};
@@ -53,6 +53,7 @@ pub(crate) use users::PolicyPoller;
 #[derive(Clone)]
 pub struct SchedulerConnection {
     channel: MemberChannel,
+    idle_timestamps: Arc<Mutex<Option<timestamps::TimestampStream>>>,
 }
 
 fn header(cluster: ClusterId) -> RequestHeader {
@@ -172,14 +173,7 @@ impl SchedulerCalls for SchedulerConnection {
     }
 
     async fn timestamp(&self) -> SchedulerCallResult<Timestamp> {
-        let request = TsoRequest { header: self.header(), count: 1, ..Default::default() };
-        let mut answers = self.pd().tso(stream::iter([request])).await.map_err(rpc_error("Tso"))?;
-        let answer = timeout(SCHEDULER_TIMEOUT, answers.get_mut().message()).await;
-        let ts = answer.unwrap_or(Ok(None)).map_err(rpc_error("Tso"))?.and_then(|it| it.timestamp);
-        let ts =
-            ts.ok_or_else(|| SchedulerClientError::unanswered("Tso", "no timestamp in time"))?;
-        // 46 and 18 bits.
-        Ok(Timestamp::new(ts.physical as u64, ts.logical as u64))
+        self.fetch_timestamp().await
     }
 
     async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {

@@ -97,5 +97,5 @@ async fn connect_to(
     let settings = wire::settings_from_wire(settings).map_err(|source| {
         EndpointError::Fatal(SchedulerClientError::Malformed { call: "GetSettings", source })
     })?;
-    Ok((cluster, settings, SchedulerConnection { channel }))
+    Ok((cluster, settings, SchedulerConnection { channel, idle_timestamps: <_>::default() }))
 }
