@@ -167,6 +167,9 @@ pub struct BenchArgs {
     /// Versions of each key that are loaded, for snapshot-scan
     #[arg(long, value_name = "N", default_value_t = 1)]
     versions: u16,
+    /// Choose keys by Zipf's law, for gets, puts, scans and txn-commit
+    #[arg(long)]
+    skewed: bool,
     /// Pairs per scan
     #[arg(long, value_name = "N", default_value_t = 100)]
     scan_limit: usize,
@@ -282,6 +285,7 @@ pub(crate) struct BenchPlan {
     locking: Locking,
     scan_limit: usize,
     versions: u64,
+    is_skewed: bool,
     seed: u64,
 }
 

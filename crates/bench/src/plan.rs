@@ -70,6 +70,7 @@ impl BenchPlan {
             },
             scan_limit: args.scan_limit,
             versions: args.versions.into(),
+            is_skewed: args.skewed,
             seed: args.seed,
         };
         plan.check()?;
@@ -153,6 +154,18 @@ impl BenchPlan {
             (
                 self.workload != WorkloadName::Range || self.locking == Locking::Optimistic,
                 "--workload range takes no locks: omit --pessimistic",
+            ),
+            (
+                !self.is_skewed
+                    || matches!(
+                        self.workload,
+                        WorkloadName::RawGet
+                            | WorkloadName::RawPut
+                            | WorkloadName::TxnCommit
+                            | WorkloadName::Scan
+                            | WorkloadName::SnapshotScan
+                    ),
+                "--skewed needs --workload raw-get, raw-put, txn-commit, scan or snapshot-scan",
             ),
             (
                 self.versions == 1

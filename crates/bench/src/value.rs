@@ -32,6 +32,16 @@ impl Random {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
+
+    /// Returns a number below `bound`, about by Zipf's law: the n-th most frequent one has 1/n of
+    /// the share of the first. The frequent ones are scattered.
+    pub(crate) fn skewed_below(&mut self, bound: u64) -> u64 {
+        /// A prime above every number of keys, so that its multiples reach all of them.
+        const STRIDE: u128 = 2_654_435_761;
+        let share = self.next() as f64 / u64::MAX as f64;
+        let rank = ((bound + 1) as f64).powf(share) as u128;
+        (rank * STRIDE % u128::from(bound)) as u64
+    }
 }
 
 /// Set of keys.
@@ -162,6 +172,17 @@ mod tests {
         }
         assert_eq!(sequence_of(2, 5, &value(1, 5, 9, 32)), None);
         assert_eq!(sequence_of(1, 5, b"short"), None);
+    }
+
+    #[test]
+    fn skewed_keys_cover_the_range_and_a_tenth_gets_half_of_the_draws() {
+        let mut random = Random::new(1, 0);
+        let mut counts = [0; 100];
+        for _ in 0..10_000 {
+            counts[random.skewed_below(100) as usize] += 1;
+        }
+        counts.sort_unstable();
+        assert!(counts[0] > 0 && (4_800..5_600).contains(&counts[90..].iter().sum()), "{counts:?}");
     }
 
     #[test]

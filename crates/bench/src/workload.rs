@@ -191,7 +191,7 @@ impl<'a> ClientWorkload<'a> {
     }
 
     async fn get(&mut self, target: &BenchTarget) -> Result<(), CliError> {
-        let index = self.random.below(self.plan.keys);
+        let index = self.choose(self.plan.keys);
         let found = target.get(value::key(KeyFamily::Raw, self.plan.seed, index)).await?;
         let is_right = found.is_some_and(|found| match self.plan.target {
             // The server returns the same value for every key.
@@ -216,7 +216,7 @@ impl<'a> ClientWorkload<'a> {
     async fn scan(&mut self, target: &BenchTarget) -> Result<u64, CliError> {
         let seed = self.plan.seed;
         let family = self.plan.workload.family();
-        let first = self.random.below(self.plan.keys);
+        let first = self.choose(self.plan.keys);
         let limit = self.plan.scan_limit;
         let range = value::range_from(family, seed, first);
         let pairs = target.scan(family, range, limit).await?;
@@ -265,7 +265,13 @@ impl<'a> ClientWorkload<'a> {
         let below = |position: u64| position.saturating_sub(self.client).div_ceil(clients);
         let Range { start, end } = self.plan.share(share);
         let first = below(start);
-        self.client + clients * (first + self.random.below(below(end) - first))
+        let count = below(end) - first;
+        self.client + clients * (first + self.choose(count))
+    }
+
+    /// Chooses one of so many keys.
+    fn choose(&mut self, count: u64) -> u64 {
+        if self.plan.is_skewed { self.random.skewed_below(count) } else { self.random.below(count) }
     }
 
     fn next_write(&mut self, family: KeyFamily, index: u64) -> (Bytes, Bytes, u64) {

@@ -183,6 +183,7 @@ fn contradictory_flags_are_usage_errors() {
         "--workload counter --txn-reads 1",
         "--workload range --pessimistic",
         "--workload scan --versions 2",
+        "--workload bank --skewed",
         "--workload snapshot-scan --versions 0",
         "--target etcd --endpoints 127.0.0.1:1 --workload counter",
         "--target etcd",
