@@ -4,7 +4,7 @@
 //! verify the results. Every workload has a new cluster, and a failed one does not stop the others.
 
 mod etcd_clients;
-mod go;
+pub(crate) mod go;
 mod links;
 mod table;
 mod tikv_clients;

@@ -2,6 +2,7 @@
 //
 // `cargo xtask workloads` starts the servers, and reads the line that each check prints. The
 // argument names the workload; `-address` is a scheduler, or an endpoint of etcd's API.
+// `bench` runs the load generator instead.
 package main
 
 import (
@@ -46,16 +47,20 @@ var workloads = map[string]func(){
 
 func main() {
 	flag.Parse()
-	workload := workloads[flag.Arg(0)]
-	if workload == nil || *address == "" {
-		flag.Usage()
-		os.Exit(2)
-	}
 	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{Level: zap.NewAtomicLevel()})
 	Timeout.Reset(patience + time.Minute)
 	var cancel context.CancelFunc
 	ctx, cancel = context.WithTimeout(context.Background(), patience)
 	defer cancel()
+	if flag.Arg(0) == "bench" {
+		bench(flag.Args()[1:])
+		return
+	}
+	workload := workloads[flag.Arg(0)]
+	if workload == nil || *address == "" {
+		flag.Usage()
+		os.Exit(2)
+	}
 	if *multiplex {
 		*address = startMultiplexer(*address)
 	}

@@ -14,13 +14,18 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::builder::RangedU64ValueParser;
 
-use super::CommonFlags;
 use super::table::Table;
+use super::{CommonFlags, Harness};
+use crate::workloads::go;
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Comparison {
     /// Stores: each workload beside the one that bounds it, or beside --baseline
     Kv,
+    /// The same with other sizes of values, skewed keys, and data beyond the memory
+    Shapes,
+    /// The same through TiKV's Go client, and the first row behind deleted ones
+    Go,
     /// Transactions beside PostgreSQL with synchronous standbys
     Postgres,
     /// Transactions that compete for the same keys: 256 clients beside one
@@ -43,6 +48,9 @@ pub(crate) struct Plan {
     /// Another Kiva binary to compare with
     #[arg(long)]
     baseline: Option<PathBuf>,
+    /// Run the `kiva bench` of --baseline on both, as an unchanged client
+    #[arg(long, requires = "baseline")]
+    old_client: bool,
     /// Binary of etcd to compare with; may be repeated
     #[arg(long, required_if_eq_any = [("table", "etcd"), ("table", "etcd-latency")])]
     etcd: Vec<PathBuf>,
@@ -76,6 +84,11 @@ impl Plan {
         self.rows.is_empty() || self.rows.iter().any(|word| name.contains(word))
     }
 
+    /// Returns the binary that generates the load.
+    fn client<'a>(&'a self, harness: Harness<'a>) -> &'a Path {
+        self.baseline.as_deref().filter(|_| self.old_client).unwrap_or(harness.binary)
+    }
+
     /// Prints the head of a table.
     fn start_table(&self, columns: &[impl AsRef<str>]) -> Table {
         println!(
@@ -101,7 +114,9 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let takes_postgres = matches!(plan.table, Comparison::Postgres);
     ensure!(takes_postgres || plan.postgres.is_none(), "--postgres needs --table postgres");
     plan.common.run(root, "figures", |harness| match plan.table {
-        Comparison::Kv => kv::compare(harness, plan),
+        Comparison::Kv => kv::compare(harness, plan, plan.client(harness), kv::WORKLOADS),
+        Comparison::Shapes => kv::compare(harness, plan, plan.client(harness), kv::SHAPES),
+        Comparison::Go => kv::compare(harness, plan, &go::build(root, "go/workloads")?, kv::BY_GO),
         Comparison::Postgres => postgres::compare(harness, plan),
         Comparison::Contention => contention::compare(harness, plan),
         Comparison::EtcdLatency => etcd::latency(harness, plan),

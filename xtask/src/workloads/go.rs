@@ -1,6 +1,6 @@
 //! Go programs in `compat` that play the clients.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, anyhow, ensure};
@@ -10,17 +10,17 @@ use super::table::WorkloadTable;
 use crate::compat;
 
 /// Returns a `go` command in a folder of `compat`.
-pub(super) fn command(setup: &Setup<'_>, folder: &str) -> Command {
+pub(super) fn command(root: &Path, folder: &str) -> Command {
     let mut command = Command::new("go");
-    command.current_dir(setup.root.join("compat").join(folder));
+    command.current_dir(root.join("compat").join(folder));
     command
 }
 
 /// Builds the program in a folder of `compat`, and returns its path.
-pub(super) fn build(setup: &Setup<'_>, folder: &str) -> Result<PathBuf> {
+pub(crate) fn build(root: &Path, folder: &str) -> Result<PathBuf> {
     let name = folder.replace('/', "-");
-    let program = compat::target_dir(setup.root)?.join("compat").join(name);
-    kiva_launcher::output(command(setup, folder).args(["build", "-o"]).arg(&program))?;
+    let program = compat::target_dir(root)?.join("compat").join(name);
+    kiva_launcher::output(command(root, folder).args(["build", "-o"]).arg(&program))?;
     Ok(program)
 }
 
@@ -31,7 +31,7 @@ pub(super) fn play(
     route: &str,
     table: &mut WorkloadTable,
 ) -> Result<()> {
-    let mut command = Command::new(build(setup, "go/workloads")?);
+    let mut command = Command::new(build(setup.root, "go/workloads")?);
     let output = command.args(arguments.split(' ')).current_dir(setup.root).output()?;
     let printed = String::from_utf8_lossy(&output.stdout);
     for (name, outcome) in printed.lines().filter_map(parse_check) {

@@ -45,9 +45,9 @@ pub(super) fn beside_etcd(setup: &Setup<'_>, table: &mut WorkloadTable) -> Resul
 
 /// Returns the phases up to the first that has failed.
 fn play(setup: &Setup<'_>, driver: &str, addresses: &str) -> Result<Vec<Phase>> {
-    let mut command = Command::new(go::build(setup, "ycsb")?);
+    let mut command = Command::new(go::build(setup.root, "ycsb")?);
     let list = ["list", "-m", "-f", "{{.Dir}}", "github.com/pingcap/go-ycsb"];
-    let module = kiva_launcher::output(go::command(setup, "ycsb").args(list))?;
+    let module = kiva_launcher::output(go::command(setup.root, "ycsb").args(list))?;
     command.args(["-driver", driver, "-addresses", addresses, "-module", module.trim_end()]);
     let output = command.output()?;
     let mut phases = Vec::new();

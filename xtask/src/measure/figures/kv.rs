@@ -13,9 +13,11 @@ use crate::measure::bench::RunningBench;
 use crate::measure::sample::{RunFigures, in_turn, median};
 use crate::measure::table::{cpu, rate, ratio, time};
 
-/// Groups of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
+/// Group of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
 /// name. Rows are compared with the first of their group.
-const GROUPS: [(&str, &[(&str, &str)]); 9] = [
+type RowGroup = (&'static str, &'static [(&'static str, &'static str)]);
+
+pub(super) const WORKLOADS: &[RowGroup] = &[
     (
         "--workload raw-get --clients 64",
         &[("tonic echo, 64 clients", ECHO), ("raw get", "--wire unary"), ("in batches", "")],
@@ -41,23 +43,56 @@ const GROUPS: [(&str, &[(&str, &str)]); 9] = [
         &[("transfer with locks in memory", ""), (REPLICATED_LOCKS, "")],
     ),
 ];
+
+pub(super) const SHAPES: &[RowGroup] = &[
+    ("--workload raw-get", &[("raw get", ""), SHORT, LONG, LARGE, SKEWED]),
+    ("--workload raw-put", &[("raw put", ""), SHORT, LONG, SKEWED]),
+    ("--workload txn-commit", &[("one-key commit", ""), SHORT, LONG, SKEWED]),
+    ("--workload bank", &[("transfer", ""), SHORT, LONG]),
+    ("--workload snapshot-scan", &[("snapshot scan", ""), SHORT, LONG, LARGE, SKEWED]),
+];
+
+pub(super) const BY_GO: &[RowGroup] = &[
+    ("--workload raw-get", &[("raw get", "")]),
+    ("--workload raw-put", &[("raw put", "")]),
+    ("--workload txn-commit", &[("one-key commit", ""), SHORT, LONG, ("1 client", "--clients 1")]),
+    ("--workload snapshot-scan", &[("snapshot scan", ""), SHORT, LONG]),
+    ("--workload queue --clients 1", &[("queue that is scanned from its start", ""), DELETED]),
+    ("--workload first-row --clients 1", &[("first row by a scan", ""), DELETED]),
+    ("--workload last-row --clients 1", &[("last row by a reverse scan", ""), DELETED]),
+    ("--workload first-row-by-plan --clients 1", &[("first row by a SQL plan", ""), DELETED]),
+];
+
+const SHORT: (&str, &str) = ("values of 100 bytes", "--value-size 100");
+const LONG: (&str, &str) = ("values of 1 KiB", "--value-size 1024");
+const SKEWED: (&str, &str) = ("skewed keys", "--skewed");
+const LARGE: (&str, &str) =
+    ("512 MiB of those, with 128 MiB of memory", "--value-size 1024 --keys 524288");
+const DELETED: (&str, &str) = ("behind 65,000 deleted ones", "--deleted 65000");
 const ECHO: &str = "--target echo";
 const COMMIT: (&str, &str) = ("one-key commit", "--workload txn-commit");
 const SERIALIZABLE: (&str, &str) = ("serializable", "--serializable");
 const REPLICATED_LOCKS: &str = "with replicated locks";
 
 /// Times every row, each time on a new cluster.
-pub(super) fn compare(harness: Harness<'_>, plan: &Plan) -> Result<()> {
+pub(super) fn compare(
+    harness: Harness<'_>,
+    plan: &Plan,
+    client: &Path,
+    groups: &[RowGroup],
+) -> Result<()> {
     let binaries = Vec::from_iter([harness.binary].into_iter().chain(plan.baseline.as_deref()));
     let table = plan.start_table(&["workload", "rate", "p50", "p99", "servers' CPU", "ratio"]);
-    for (common, rows) in GROUPS.iter().filter(|it| it.1.iter().any(|row| plan.has_row(row.0))) {
+    for (common, rows) in groups.iter().filter(|it| it.1.iter().any(|row| plan.has_row(row.0))) {
+        // The first row stays, because the others refer to it.
+        let rows =
+            Vec::from_iter(rows.iter().filter(|row| **row == rows[0] || plan.has_row(row.0)));
         let runs =
             Vec::from_iter(binaries.iter().flat_map(|it| rows.iter().map(move |row| (it, row))));
         let round = |round| {
             in_turn(round, &runs, |(server, (name, flags))| {
-                let config =
-                    format!("[store]\nreplicate-pessimistic-locks = {}", *name == REPLICATED_LOCKS);
-                measure(harness, server, plan, &config, &format!("{common} {flags}"))
+                let harness = Harness { binary: client, ..harness };
+                measure(harness, server, plan, config_of(name), &format!("{common} {flags}"))
             })
         };
         let rounds = (0..plan.rounds).map(round).collect::<Result<Vec<_>>>()?;
@@ -76,6 +111,15 @@ pub(super) fn compare(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// Returns the configuration file for a row.
+fn config_of(name: &str) -> &'static str {
+    match name {
+        REPLICATED_LOCKS => "[store]\nreplicate-pessimistic-locks = true",
+        _ if name == LARGE.0 => "[store]\nmemory-bytes = 134217728",
+        _ => "",
+    }
+}
+
 /// Times a workload on the binary `server`. The client is always that of the harness.
 pub(super) fn measure(
     harness: Harness<'_>,
@@ -85,8 +129,8 @@ pub(super) fn measure(
     flags: &str,
 ) -> Result<RunFigures> {
     let run = |address: String, servers: &[&Process]| {
-        let line =
-            format!("{address} {flags} --keys 10000 --warmup 0 --seconds {}", plan.seconds + 1);
+        let keys = if flags.contains("--keys") { "" } else { "--keys 10000" };
+        let line = format!("{address} {flags} {keys} --warmup 0 --seconds {}", plan.seconds + 1);
         let bench = RunningBench::start(harness.binary, &line)?;
         RunFigures::take(bench, plan.seconds, "per_second", servers)
     };
