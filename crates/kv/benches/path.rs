@@ -1,4 +1,4 @@
-//! Cost of a put and a get in a store, without the network.
+//! Cost of requests in a store, without the network.
 //!
 //! ```sh
 //! cargo bench -p kiva-kv --bench path -- put 16 1000
@@ -15,24 +15,33 @@
 //! |---|---|
 //! | `put` | raw put of 256 bytes to one of a thousand keys: logged, applied and answered |
 //! | `get` | raw get of such a key within the lease |
+//! | `commit` | transaction of an official client that writes such a key in one phase |
+//! | `two-phases` | the same by a prewrite and a commit |
+//! | `read` | get of such a key at a new timestamp |
+//! | `scan` | scan of 100 such keys |
 
 use std::collections::VecDeque;
 use std::future::Future;
 use std::hint::black_box;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::{PutPair, RangeChange, RawBatchPut, RawGet};
+use kiva_api::store::{
+    Commit, CommitMode, Get, Mutation, MutationOp, Prewrite, PutPair, RangeChange, RawBatchPut,
+    RawGet, Scan,
+};
 use kiva_base::clock::BoxFuture;
+use kiva_base::error::Assertion;
 use kiva_base::{Clock, Epoch, Key, ManualClock, Moment, RegionId, StoreId, Timestamp, fixtures};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::range_journal::RangeJournalPort;
-use kiva_kv::{ApiVersion, CommandContext, Executor, ExecutorPorts, InlinePool};
+use kiva_kv::{ApiVersion, CommandContext, Executor, ExecutorPorts, InlinePool, KeyMode};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -56,6 +65,7 @@ struct BenchStore {
     core: LoopPair,
     log: Log,
     executor: Executor,
+    scheduler: Arc<CountingScheduler>,
     regions: u64,
     messages: VecDeque<StoreMsg>,
     running: Vec<Pin<Box<dyn Future<Output = ()>>>>,
@@ -65,23 +75,30 @@ struct BenchStore {
     _directory: tempfile::TempDir,
 }
 
-/// Stand-in for the scheduler, which raw puts and gets never call.
-struct NoScheduler;
+/// Stand-in for the scheduler, which counts timestamps.
+#[derive(Default)]
+struct CountingScheduler(AtomicU64);
 
-impl TimestampSource for NoScheduler {
-    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
-        unreachable!("raw commands have no timestamps")
+impl CountingScheduler {
+    fn next(&self) -> Timestamp {
+        Timestamp(self.0.fetch_add(1, Ordering::Relaxed) + 1)
     }
 }
 
-impl RangeJournalPort for NoScheduler {
+impl TimestampSource for CountingScheduler {
+    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
+        Box::pin(std::future::ready(Some(self.next())))
+    }
+}
+
+impl RangeJournalPort for CountingScheduler {
     fn record(&self, _: RangeChange, _: bool) -> BoxFuture<'_, Result<Timestamp, String>> {
         unreachable!("no range is imported or deleted")
     }
 }
 
 impl BenchStore {
-    fn new(regions: u64) -> Self {
+    fn new(regions: u64, mode: KeyMode) -> Self {
         let store = StoreId::new(1).expect("not zero");
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let mut initial = WriteBatch::new();
@@ -106,24 +123,29 @@ impl BenchStore {
         let mut assembly =
             open::open(store, &options, &engine, opened, clock.clone(), 1, &LostPeers::NONE)
                 .expect("the initial region");
-        let core = assembly.loops.pop().expect("one loop was asked for");
         let kv_options = kiva_kv::Options {
             // Enabled as in a server, but no command is slow.
             slow_query_threshold: Some(Duration::from_secs(1)),
             ..kiva_kv::Options::new(7)
         };
+        let scheduler = Arc::new(CountingScheduler::default());
         let ports = ExecutorPorts {
             clock: clock.clone(),
             pool: Arc::new(InlinePool),
-            timestamps: Arc::new(NoScheduler),
-            range_journal: Arc::new(NoScheduler),
+            timestamps: scheduler.clone(),
+            range_journal: scheduler.clone(),
         };
-        let executor = Executor::new(ApiVersion::V1, assembly.router, ports, kv_options);
+        let executor = Executor::new(ApiVersion::V1, assembly.router.clone(), ports, kv_options);
+        if mode == KeyMode::Txn {
+            assembly.set_observer(&(Arc::new(executor.concurrency_manager().clone()) as _));
+        }
+        let core = assembly.loops.pop().expect("one loop was asked for");
         let mut store = Self {
             clock,
             core,
             log: assembly.log,
             executor,
+            scheduler,
             regions,
             messages: VecDeque::new(),
             running: Vec::new(),
@@ -139,7 +161,9 @@ impl BenchStore {
         }
         let region = RegionId::new(FIRST_ID).expect("not zero");
         assert!(store.executor.router().holds_lease(region), "a single replica holds the lease");
-        store.burst("put", KEYS);
+        store.executor.router().on_timestamp(store.clock.now(), store.scheduler.next());
+        store.run_until_idle();
+        store.burst(if mode == KeyMode::Raw { "put" } else { "commit" }, KEYS);
         store
     }
 
@@ -218,6 +242,52 @@ impl BenchStore {
                     black_box(value.expect("all keys are there"));
                 })
             }
+            _ => self.start_txn(job, key, ctx),
+        }
+    }
+
+    /// Starts a job as client-go sends it: with a deadline, and with the store's commit wait.
+    fn start_txn(
+        &self,
+        job: &str,
+        key: Key,
+        ctx: CommandContext,
+    ) -> Pin<Box<dyn Future<Output = ()>>> {
+        let executor = self.executor.clone();
+        let scheduler = self.scheduler.clone();
+        let start_ts = scheduler.next();
+        let ctx =
+            CommandContext { deadline: Some(self.clock.now() + Duration::from_secs(20)), ..ctx };
+        let prewrite = |mode| {
+            let op = MutationOp::Put(self.value.clone());
+            let mutations = vec![Mutation { key: key.clone(), op, assertion: Assertion::None }];
+            Prewrite { mutations, primary: key.clone(), start_ts, mode, ..Prewrite::default() }
+        };
+        match job {
+            "commit" => {
+                let command = prewrite(CommitMode::OnePhase);
+                Box::pin(async move {
+                    let reply = executor.write(&ctx, command).await.expect("a write");
+                    assert!(reply.is_ok_and(|it| it.one_pc_commit_ts > start_ts));
+                })
+            }
+            "two-phases" => {
+                let command = prewrite(CommitMode::TwoPhases);
+                Box::pin(async move {
+                    executor.write(&ctx, command).await.expect("a write").expect("no rival");
+                    let commit = Commit { keys: vec![key], start_ts, commit_ts: scheduler.next() };
+                    executor.write(&ctx, commit).await.expect("a write").expect("it has the lock");
+                })
+            }
+            "read" => Box::pin(async move {
+                let value = executor.read(&ctx, Get { key, version: start_ts }).await;
+                assert!(matches!(value, Ok(Ok(Some(_)))));
+            }),
+            "scan" => Box::pin(async move {
+                let scan = Scan { limit: 100, version: start_ts, ..Scan::default() };
+                let pairs = executor.read(&ctx, scan).await.expect("a read");
+                assert!(pairs.is_ok_and(|pairs| pairs.len() == 100));
+            }),
             _ => panic!("no job is called {job}"),
         }
     }
@@ -235,7 +305,8 @@ fn main() {
     let count: u64 = count.parse().expect("a number");
     let regions: u64 = regions.parse().expect("a number");
     assert!((1..=KEYS).contains(&regions), "1 to {KEYS} regions");
-    let mut store = BenchStore::new(regions);
+    let mode = if matches!(job, "put" | "get") { KeyMode::Raw } else { KeyMode::Txn };
+    let mut store = BenchStore::new(regions, mode);
     for _ in 0..count {
         store.burst(job, burst);
     }
