@@ -10,7 +10,7 @@
 //! big-endian. So a cluster with version 2 can hold both modes and many keyspaces without
 //! collisions.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::codec::{self, DecodeError};
 use kiva_base::key::prefix_end;
@@ -84,9 +84,11 @@ impl KeyCodec {
     }
 
     /// Converts a wire key to the user's key.
-    pub(crate) fn user(&self, wire: Bytes) -> Result<Key, DecodeError> {
-        if wire.starts_with(&self.prefix) {
-            Ok(Key(wire.slice(self.prefix.len()..)))
+    pub(crate) fn user(&self, mut wire: Bytes) -> Result<Key, DecodeError> {
+        // Comparing with an empty slice reads its dangling address under a mask, which is slow.
+        if self.prefix.is_empty() || wire.starts_with(&self.prefix) {
+            wire.advance(self.prefix.len());
+            Ok(Key(wire))
         } else {
             Err(DecodeError::Malformed("the keyspace of a key"))
         }

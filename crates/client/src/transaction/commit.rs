@@ -133,7 +133,8 @@ impl Transaction {
             stamped: self.atomics.keys().map(|key| codec.wire(key)).collect(),
             ..self.committer()
         };
-        let committed = committer.commit(self.pending_writes()).await;
+        // Otherwise each caller up the chain would copy its kilobytes once more.
+        let committed = Box::pin(committer.commit(self.pending_writes())).await;
         // If the transaction may be committed, its primary decides about the locks.
         if let Some(locks) = &mut self.locks
             && committed.as_ref().map_or_else(CommitError::is_unknown, |_| true)
