@@ -6,7 +6,7 @@ use axum::BoxError;
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, Response};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 use http_body_util::BodyExt;
 use prost::Message;
@@ -71,12 +71,14 @@ pub fn header(size: usize) -> Bytes {
 
 /// Encodes a message with its header. An approximate size avoids reallocations.
 pub fn framed(message: &impl Message, size: usize) -> Bytes {
-    let mut framed = BytesMut::with_capacity(HEADER_SIZE + size);
-    framed.put_bytes(0, HEADER_SIZE);
-    message.encode(&mut framed).expect("the buffer grows");
+    // No `BytesMut`, which takes a call for each byte of a varint.
+    let mut framed = Vec::with_capacity(HEADER_SIZE + size);
+    framed.resize(HEADER_SIZE, 0);
+    // `encode` would measure the message once more.
+    message.encode_raw(&mut framed);
     let size = (framed.len() - HEADER_SIZE) as u32;
     framed[1..HEADER_SIZE].copy_from_slice(&size.to_be_bytes());
-    framed.freeze()
+    framed.into()
 }
 
 /// Response with encoded messages, and the gRPC status as its trailer.
