@@ -58,6 +58,14 @@ struct HashBucket {
     newest: AtomicU64,
 }
 
+impl HashBucket {
+    /// Returns a node that probably has the same key, or another version of it.
+    fn hint(&self, hash: KeyHash) -> Option<NodeNumber> {
+        let is_known = self.bits.load(Ordering::Relaxed) & bits(hash) == bits(hash);
+        is_known.then(|| self.newest.load(Ordering::Acquire) as NodeNumber)
+    }
+}
+
 impl Memtable {
     /// Creates a memtable. Numbers ascend.
     pub(crate) fn new(number: u64, options: &Options) -> Arc<Self> {
@@ -114,8 +122,9 @@ impl Memtable {
         self.size.fetch_add(size as u64, Ordering::Relaxed);
     }
 
-    /// Creates the node of an entry, and adds it to the filter and the index.
-    fn create(&self, cf: Cf, entry: MemtableEntry) -> NodeNumber {
+    /// Creates the node of an entry, and adds it to the filter and the index. Returns it with
+    /// the hint for its position.
+    fn create(&self, cf: Cf, entry: MemtableEntry) -> (NodeNumber, Option<NodeNumber>) {
         // Reading a shared word is cheaper than writing it.
         if !self.has_family(cf) {
             self.families.fetch_or(1 << cf.index(), Ordering::Relaxed);
@@ -124,6 +133,7 @@ impl Memtable {
         let filter =
             self.filter.get_or_init(|| (0..self.words).map(|_| HashBucket::default()).collect());
         let bucket = &filter[hash.bucket(self.words)];
+        let hint = bucket.hint(hash);
         bucket.bits.fetch_or(bits(hash), Ordering::Relaxed);
         if entry.value().len() >= self.blob_size_min {
             self.separable_bytes.fetch_add(entry.value().len() as u64, Ordering::Relaxed);
@@ -134,7 +144,7 @@ impl Memtable {
         // At either bound the order of the entries is lost.
         let indexed = if (1..u32::MAX.into()).contains(&relative) { number } else { 0 };
         bucket.newest.fetch_max(relative << 32 | u64::from(indexed), Ordering::Release);
-        number
+        (number, hint)
     }
 
     /// Inserts a range tombstone. Every read checks it, so it counts as a share of the memtable.
@@ -143,7 +153,7 @@ impl Memtable {
         let key_len = span.start.len() as u32;
         let tombstone = MemtableEntry { bytes, key_len, seqno, is_tombstone: true };
         let list = self.range_tombstones.get_or_init(SkipList::new);
-        list.insert(once(list.create(tombstone)));
+        list.insert(once((list.create(tombstone), None)));
         let share = self.words as u64 * MEMTABLE_BYTES_PER_FILTER_WORD / RANGE_TOMBSTONES_MAX;
         self.size.fetch_add(share, Ordering::Relaxed);
         self.hidden_bytes.fetch_add(hidden_bytes, Ordering::Relaxed);
@@ -197,7 +207,8 @@ impl Memtable {
         {
             return Some(entry.shared_value());
         }
-        let found = self.entries.entry(self.entries.seek(key, seqnos.end.checked_sub(1)?).1)?;
+        let found =
+            self.entries.entry(self.entries.seek(key, seqnos.end.checked_sub(1)?, None).1)?;
         (found.key() == key && found.seqno >= seqnos.start).then(|| found.shared_value())
     }
 }
@@ -221,7 +232,8 @@ impl MemtableCursor {
         scan: &ScanState,
     ) -> Option<Self> {
         let (bound, _) = scan.order.orient(&scan.span.start, &scan.span.end);
-        let (before, at) = memtable.entries.seek(bound, SeqNo::MAX);
+        let hint = |hash: KeyHash| memtable.filter.get()?[hash.bucket(memtable.words)].hint(hash);
+        let (before, at) = memtable.entries.seek(bound, SeqNo::MAX, scan.prefix.and_then(hint));
         let mut cursor =
             Self { memtable: memtable.clone(), seqnos, at, before, end: key_start(&scan.span.end) };
         cursor.settle(scan).map(|()| cursor)
@@ -256,7 +268,7 @@ impl MemtableCursor {
     /// Moves forward to the start of the scan, which has passed the cursor. Returns false at the
     /// end.
     pub(crate) fn seek(&mut self, scan: &ScanState) -> bool {
-        self.at = self.memtable.entries.seek(&scan.span.start, SeqNo::MAX).1;
+        self.at = self.memtable.entries.seek(&scan.span.start, SeqNo::MAX, Some(self.at)).1;
         self.settle(scan).is_some()
     }
 
@@ -277,10 +289,9 @@ impl MemtableCursor {
             }
         }
         loop {
-            // Links lead forward only, so each step back is a search. It ends at the newest version
-            // of the key, and next to the key before.
+            // The search ends at the newest version of the key, and next to the key before.
             let key = list.entry(self.before).filter(|it| *it.key() >= *scan.span.start)?.key();
-            (self.before, self.at) = list.seek(key, SeqNo::MAX);
+            (self.before, self.at) = list.seek(key, SeqNo::MAX, Some(self.before));
             if list.entry(self.at)?.seqno > newest {
                 self.at = self.skip_versions(self.at, key, newest);
             }
@@ -301,7 +312,7 @@ impl MemtableCursor {
                 return at;
             }
         }
-        list.seek(key, seqno).1
+        list.seek(key, seqno, None).1
     }
 }
 

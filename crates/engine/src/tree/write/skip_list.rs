@@ -4,6 +4,9 @@
 //! pointer to protect. A search spends its time in cache misses: the start of a node's key
 //! therefore shares a cache line with its links, and the searches of a batch advance together, so
 //! that their misses overlap.
+//!
+//! A *hint* is a node that is probably near the position, such as an earlier version of the key. It
+//! saves the descent through the levels. A wrong one costs a few comparisons.
 
 use std::cmp::Reverse;
 use std::hint::black_box;
@@ -15,8 +18,8 @@ use smallvec::SmallVec;
 
 use crate::tree::SeqNo;
 
-/// Number of levels. Each has a quarter of the nodes of the one below: enough for millions.
-const HEIGHT: usize = 10;
+/// Number of levels. Each has a quarter of the nodes of the one below: enough for a million.
+const HEIGHT: usize = 9;
 /// Chunks of the arena double in size after this many, so at most a sixteenth of it is unused.
 const CHUNKS_PER_SIZE: u64 = 16;
 /// Nodes in each of the first chunks, as a power of two.
@@ -24,6 +27,9 @@ const FIRST_CHUNK_BITS: u32 = 5;
 
 /// Searches that advance together: about as many cache misses as a core can wait for.
 const SEARCHES_MAX: usize = 16;
+
+/// Steps from a hint in either direction, after which a search starts from the top instead.
+const HINT_STEPS_MAX: usize = 3;
 
 /// Number of a node.
 pub(crate) type NodeNumber = u32;
@@ -71,6 +77,8 @@ impl MemtableEntry {
 #[repr(C, align(64))]
 struct SkipNode {
     key_start: [AtomicU64; 4],
+    /// Linked node before this one: the nearest, unless inserts have raced.
+    earlier: AtomicU32,
     next: [AtomicU32; HEIGHT],
     entry: OnceLock<MemtableEntry>,
 }
@@ -145,11 +153,13 @@ impl SkipList {
         Self { chunks, count: AtomicU32::new(0) }
     }
 
-    /// Inserts [new nodes](Self::create) in any order.
-    pub(crate) fn insert(&self, mut nodes: impl Iterator<Item = NodeNumber>) {
+    /// Inserts [new nodes](Self::create) in any order, each with its hint.
+    pub(crate) fn insert(&self, mut nodes: impl Iterator<Item = (NodeNumber, Option<NodeNumber>)>) {
         let mut searches = SmallVec::<[InsertSearch<'_>; SEARCHES_MAX]>::new();
         loop {
-            searches.extend(nodes.by_ref().take(SEARCHES_MAX).map(|it| self.begin_insert(it)));
+            searches.extend(
+                nodes.by_ref().take(SEARCHES_MAX).map(|(node, hint)| self.begin_insert(node, hint)),
+            );
             while prefetch(&searches) {
                 for search in &mut searches {
                     self.step(search);
@@ -176,7 +186,7 @@ impl SkipList {
     }
 
     #[inline]
-    fn begin_insert(&self, number: NodeNumber) -> InsertSearch<'_> {
+    fn begin_insert(&self, number: NodeNumber, hint: Option<NodeNumber>) -> InsertSearch<'_> {
         let node = self.node(number);
         let entry = node.entry.get().expect("the node was created");
         let key = SearchKey::new(entry.key(), entry.seqno);
@@ -187,7 +197,11 @@ impl SkipList {
         let before = self.node(SENTINEL);
         let mut search =
             InsertSearch { number, key, level: HEIGHT - 1, levels, before, candidate: None };
-        search.candidate = self.next_candidate(&mut search);
+        // A hint finds the position only on the lowest level, where three of four nodes end.
+        match hint.filter(|_| height_of(number) == 1).and_then(|it| self.near(it, &search.key)) {
+            Some(around) => search.levels[0] = around,
+            None => search.candidate = self.next_candidate(&mut search),
+        }
         search
     }
 
@@ -222,11 +236,8 @@ impl SkipList {
     fn link(&self, search: &InsertSearch<'_>) {
         let number = search.number;
         let node = self.node(search.number);
-        // Two more zero bits for each level give it a quarter of the nodes. A hash of the number
-        // needs no shared generator, and makes a run reproducible.
-        let height = 1 + kiva_base::split_mix::mix(number.into()).trailing_zeros() as usize / 2;
         // From the bottom, so that a search which meets the node can go down from it.
-        for (level, (mut before, mut after)) in (0..height).zip(search.levels) {
+        for (level, (mut before, mut after)) in (0..height_of(number)).zip(search.levels) {
             loop {
                 node.next[level].store(after, Ordering::Release);
                 let link = &self.node(before).next[level];
@@ -236,13 +247,42 @@ impl SkipList {
                     Err(_) => (before, after) = self.walk(level, (before, after), &search.key),
                 }
             }
+            if level == 0 {
+                node.earlier.store(before, Ordering::Release);
+                self.node(after).earlier.store(number, Ordering::Release);
+            }
         }
     }
 
     /// Returns the last node before a version of a key, and the first one from it on.
-    pub(crate) fn seek(&self, key: &[u8], seqno: SeqNo) -> (NodeNumber, NodeNumber) {
+    pub(crate) fn seek(
+        &self,
+        key: &[u8],
+        seqno: SeqNo,
+        hint: Option<NodeNumber>,
+    ) -> (NodeNumber, NodeNumber) {
         let key = SearchKey::new(key, seqno);
-        (0..HEIGHT).rfold((SENTINEL, SENTINEL), |around, level| self.walk(level, around, &key))
+        let descend = |around, level| self.walk(level, around, &key);
+        let near = hint.and_then(|hint| self.near(hint, &key));
+        near.unwrap_or_else(|| (0..HEIGHT).rfold((SENTINEL, SENTINEL), descend))
+    }
+
+    /// Returns the neighbours of a position on the lowest level, if it is near a node.
+    #[inline]
+    fn near(&self, hint: NodeNumber, key: &SearchKey<'_>) -> Option<(NodeNumber, NodeNumber)> {
+        // The hint itself may not be linked yet.
+        let earlier = |it: &NodeNumber| Some(self.node(*it).earlier.load(Ordering::Acquire));
+        let mut before = std::iter::successors(earlier(&hint), earlier)
+            .take(HINT_STEPS_MAX)
+            .find(|it| *it == SENTINEL || key.is_after(self.node(*it)))?;
+        for _ in 0..HINT_STEPS_MAX {
+            let next = self.next(before);
+            if next == SENTINEL || !key.is_after(self.node(next)) {
+                return Some((before, next));
+            }
+            before = next;
+        }
+        None
     }
 
     #[inline]
@@ -256,8 +296,8 @@ impl SkipList {
         self.node(number).entry.get()
     }
 
-    /// Returns the next node and its entry, if the starts of the keys show that it has another key,
-    /// and one before `end`. That is the usual step of a scan.
+    /// Returns the first node of the next key and its entry, if it is near, and the starts of the
+    /// keys show that it lies before `end`. That is the usual step of a scan.
     #[inline]
     pub(crate) fn next_key(
         &self,
@@ -267,10 +307,21 @@ impl SkipList {
         let start = |node: &SkipNode| -> KeyStart {
             std::array::from_fn(|at| node.key_start[at].load(Ordering::Relaxed))
         };
+        let key_len = |node: &SkipNode| node.entry.get().map(|entry| entry.key_len as usize);
         let node = self.node(number);
-        let number = node.next[0].load(Ordering::Acquire);
-        let next = self.node(number);
-        (start(node) < start(next) && start(next) < *end).then_some((number, next.entry.get()?))
+        let mut next = node;
+        for _ in 0..HINT_STEPS_MAX {
+            let number = next.next[0].load(Ordering::Acquire);
+            next = self.node(number);
+            if start(next) != start(node) {
+                return (start(next) < *end).then_some((number, next.entry.get()?));
+            }
+            // Otherwise it is an older version, such as the lock below its tombstone.
+            if key_len(next) != key_len(node) || key_len(node)? > size_of::<KeyStart>() {
+                break;
+            }
+        }
+        None
     }
 
     /// Returns the entries of a level in order: all of them at level 0, and a sample above.
@@ -315,6 +366,13 @@ impl SkipList {
     fn allocate(&self, chunk: usize, len: usize) -> &[SkipNode] {
         self.chunks[chunk].get_or_init(|| (0..len).map(|_| SkipNode::default()).collect())
     }
+}
+
+/// Returns the number of levels on which a node is linked.
+fn height_of(number: NodeNumber) -> usize {
+    // Two more zero bits for each level give it a quarter of the nodes. A hash of the number
+    // needs no shared generator, and makes a run reproducible.
+    1 + kiva_base::split_mix::mix(number.into()).trailing_zeros() as usize / 2
 }
 
 /// Loads what the next comparisons need, all nodes first. Returns false if there are none.
@@ -363,10 +421,18 @@ mod tests {
                 list.insert((first..first + 20).map(|seqno| {
                     let bytes = key(seqno).into();
                     let key_len = key(seqno).len() as u32;
-                    list.create(MemtableEntry { bytes, key_len, seqno, is_tombstone: false })
+                    let node =
+                        list.create(MemtableEntry { bytes, key_len, seqno, is_tombstone: false });
+                    // Near or far, linked or not.
+                    (node, node.checked_sub(seqno as u32 % 40))
                 }));
                 for seqno in first..first + 20 {
-                    assert_eq!(list.entry(list.seek(&key(seqno), seqno).1).unwrap().seqno, seqno);
+                    for hint in [None, Some(seqno as u32)] {
+                        assert_eq!(
+                            list.entry(list.seek(&key(seqno), seqno, hint).1).unwrap().seqno,
+                            seqno
+                        );
+                    }
                 }
             }
         });
