@@ -40,6 +40,10 @@ pub const BLOCK_SIZE: usize = 4096;
 /// Data blocks that share an index and a filter, which then are about as large as one of them.
 pub const PARTITION_BLOCKS: usize = 64;
 
+/// A partition repeats the newest versions of its keys if they are at most 1/8 of it. A scan steps
+/// over shorter histories.
+pub const HEADS_SHARE: usize = 8;
+
 /// Bits per key in the filter of a table: one false positive in a hundred.
 pub const FILTER_BITS_PER_KEY: usize = 10;
 

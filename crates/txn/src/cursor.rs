@@ -7,10 +7,11 @@ use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 
 use crate::limits::STEPS_BEFORE_SEEK;
 use crate::outcome::TxnError;
+use crate::reader::end_of_records;
 
-/// Seeks without steps before them, after steps have failed. They add one failed step per key to
-/// keys with long histories, and bound the needless seeks where short ones follow.
-const EAGER_SEEKS: usize = STEPS_BEFORE_SEEK;
+/// Keys that are passed by a seek without any step, for each one in a row that has needed a seek.
+/// That bounds the needless seeks where short histories follow.
+const EAGER_SEEKS_FACTOR: usize = 3;
 
 /// Current pair of an iteration.
 ///
@@ -26,6 +27,8 @@ pub(crate) struct Cursor<'a> {
     current: Option<(Bytes, Bytes)>,
     /// Seeks that are left until steps get another try.
     eager_seeks: usize,
+    /// Keys in a row that were passed by a seek.
+    sought_keys: usize,
 }
 
 impl<'a> Cursor<'a> {
@@ -38,7 +41,16 @@ impl<'a> Cursor<'a> {
     ) -> Result<Self, TxnError> {
         let mut iter = view.iter(cf, range, order);
         let current = iter.next()?;
-        Ok(Self { view, cf, range: range.clone(), order, iter, current, eager_seeks: 0 })
+        Ok(Self {
+            view,
+            cf,
+            range: range.clone(),
+            order,
+            iter,
+            current,
+            eager_seeks: 0,
+            sought_keys: 0,
+        })
     }
 
     /// Returns the current key and value; `None` at the end.
@@ -52,9 +64,26 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// Moves to the next pair, and returns the one that was current.
-    pub(crate) fn take(&mut self) -> Result<Option<(Bytes, Bytes)>, TxnError> {
-        Ok(std::mem::replace(&mut self.current, self.iter.next()?))
+    /// Returns the current pair, and moves past all records of its key.
+    pub(crate) fn take_key(&mut self, key: &[u8]) -> Result<Option<(Bytes, Bytes)>, TxnError> {
+        let taken = self.current.take();
+        if self.eager_seeks > 0 {
+            self.eager_seeks -= 1;
+        } else {
+            self.advance()?;
+            // All records of a key begin with it, and no other key does.
+            if self.step_until(|stored| !stored.starts_with(key))? {
+                self.sought_keys = 0;
+                return Ok(taken);
+            }
+            self.eager_seeks = EAGER_SEEKS_FACTOR * self.sought_keys;
+        }
+        self.sought_keys += 1;
+        self.seek(match self.order {
+            Order::Forward => end_of_records(key),
+            Order::Reverse => key.to_vec(),
+        })?;
+        Ok(taken)
     }
 
     /// Takes a few steps until `is_reached` accepts the current key or the range ends. Returns
@@ -63,7 +92,6 @@ impl<'a> Cursor<'a> {
         &mut self,
         mut is_reached: impl FnMut(&[u8]) -> bool,
     ) -> Result<bool, TxnError> {
-        // One step passes a key with one version, so that it never costs a seek.
         let steps = if self.eager_seeks > 0 { 1 } else { STEPS_BEFORE_SEEK };
         for _ in 0..steps {
             match &self.current {
@@ -83,7 +111,6 @@ impl<'a> Cursor<'a> {
     /// above it; in reverse, the first key below it.
     pub(crate) fn seek(&mut self, target: Vec<u8>) -> Result<(), TxnError> {
         if self.order == Order::Forward && self.iter.seek(&target)? {
-            self.eager_seeks = self.eager_seeks.checked_sub(1).unwrap_or(EAGER_SEEKS);
             return self.advance();
         }
         self.eager_seeks = 0;

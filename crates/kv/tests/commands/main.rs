@@ -1,10 +1,10 @@
 //! Commands on a store in memory.
 
 mod async_commit;
-mod deleted_keys;
 mod lagging_replica;
 mod large_response;
 mod locks;
+mod old_versions;
 mod orphans;
 mod overload;
 mod raw;

@@ -89,7 +89,6 @@ impl<'a> Scanner<'a> {
             let answer = match self.take_short_value()? {
                 Some(value) => {
                     self.passed = 0;
-                    self.skip_current_key()?;
                     Ok(Some(value))
                 }
                 None => self.read_and_skip()?,
@@ -150,7 +149,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes the value of the current key if its first record is visible and has it, as for most
-    /// keys. Unlike [`Self::read`], this changes no reference count.
+    /// keys, and moves past it. Unlike [`Self::read`], this changes no reference count.
     fn take_short_value(&mut self) -> Result<Option<Bytes>, TxnError> {
         let ScanMode { version, order, key_only } = self.mode;
         let is_plain = order == Order::Forward
@@ -163,7 +162,7 @@ impl<'a> Scanner<'a> {
         let Some(offset) = Write::short_value_offset(record).filter(|_| is_visible) else {
             return Ok(None);
         };
-        Ok(self.records.take()?.map(|(_, mut record)| {
+        Ok(self.records.take_key(&self.key)?.map(|(_, mut record)| {
             record.advance(if key_only { record.len() } else { offset });
             record
         }))
@@ -343,12 +342,8 @@ impl<'a> Scanner<'a> {
     fn skip_current_key(&mut self) -> Result<(), TxnError> {
         let key = &self.key;
         for cursor in iter::once(&mut self.records).chain(&mut self.locks) {
-            // All records of a key begin with it, and no other key does.
-            if !cursor.step_until(|stored| !stored.starts_with(key))? {
-                cursor.seek(match self.mode.order {
-                    Order::Forward => end_of_records(key),
-                    Order::Reverse => key.clone(),
-                })?;
+            if cursor.current().is_some_and(|(stored, _)| stored.starts_with(key)) {
+                cursor.take_key(key)?;
             }
         }
         Ok(())

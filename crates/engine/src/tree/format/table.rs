@@ -2,17 +2,18 @@
 //!
 //! ```text
 //! table     = partition* top
-//! partition = data* index filter
+//! partition = data* index filter heads?
 //! top       = block of (last key of a partition → its index and filter)
 //! index     = block of (last key of a data block → that block)
 //! ```
 //!
 //! Each part is a [frame](super::frame), and the manifest has the position of `top`. A table has a
 //! key once and needs no sequence numbers: a run above is newer, and a snapshot keeps its tables.
-//! The entries of both indexes also tell where all keys are [deleted].
+//! Scans skip old versions by the [heads], and by index entries of [deleted] keys.
 
 mod cursor;
 mod deleted;
+mod heads;
 pub(crate) mod stats;
 mod verify;
 mod writer;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use self::cursor::{ScanState, TableCursor};
+use self::deleted::DeletedSince;
 use self::stats::TableStats;
 pub(crate) use self::writer::TableWriter;
 use super::blob::BlobPointer;
@@ -186,13 +188,33 @@ impl Sstable {
         hash: KeyHash,
         reader: &mut BlockReader,
     ) -> Result<bool> {
-        match reader.bytes(&self.file, filter) {
-            Ok(filter) => Ok(bloom::may_contain(&filter, hash)),
+        let filter = self.unless_damaged(reader.bytes(&self.file, filter))?;
+        Ok(filter.is_none_or(|filter| bloom::may_contain(&filter, hash)))
+    }
+
+    /// Reads the heads of a partition; `None` if it has none, or they are damaged.
+    fn read_heads(
+        &self,
+        top: &Block,
+        partition: usize,
+        reader: &mut BlockReader,
+    ) -> Result<Option<Arc<Block>>> {
+        let mut fields = ByteReader(top.value(partition).1);
+        let _index_and_filter = [self.handle(&mut fields)?, self.handle(&mut fields)?];
+        DeletedSince::decode(&mut fields);
+        let Some(heads) = FrameHandle::decode(&mut fields) else { return Ok(None) };
+        reader.data_blocks += 1;
+        self.unless_damaged(reader.block(&self.file, heads))
+    }
+
+    /// Reports the damage of a part that a read can do without.
+    fn unless_damaged<T>(&self, part: Result<T>) -> Result<Option<T>> {
+        match part {
             Err(error) if error.is_unreadable() => {
                 self.file.guard.store.reports.on_error(&error);
-                Ok(true)
+                Ok(None)
             }
-            Err(error) => Err(error),
+            other => other.map(Some),
         }
     }
 

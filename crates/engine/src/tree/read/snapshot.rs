@@ -14,7 +14,7 @@ use crate::tree::SeqNo;
 use crate::tree::error::{Result, damaged};
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::bloom::{KeyHash, prefix};
-use crate::tree::format::table::ScanState;
+use crate::tree::format::table::{ScanState, TableCursor};
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
 use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter};
@@ -272,7 +272,10 @@ impl Iter for TreeIter {
         // No compaction helps while a key has a version in a memtable. In reverse that comes last.
         let is_same_key = |it: &&RunCursor| prefix(it.key()) == prefix(current.key());
         let newest = next.filter(|it| it.is_in_memtable()).filter(is_same_key).unwrap_or(current);
-        self.deleted.get_or_insert_with(|| DeadStretch::new(current)).add_deleted(newest);
+        // Nor does it help among heads, which a scan skips only by whole partitions.
+        if !newest.in_table().is_some_and(TableCursor::is_at_head) {
+            self.deleted.get_or_insert_with(|| DeadStretch::new(current)).add_deleted(newest);
+        }
         let bound = self.entries.deleted_until(ts)?;
         let bound = Some(bound).filter(|bound| prefix(bound) != prefix(current.key()))?;
         let bound = bound.strip_prefix(&[self.cf.byte()]).filter(|bound| !bound.is_empty())?;

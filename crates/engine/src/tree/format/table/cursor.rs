@@ -8,6 +8,7 @@ use kiva_base::Timestamp;
 
 use super::Sstable;
 use super::deleted::DeletedSince;
+use super::heads::is_past_versions;
 use crate::Order;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
@@ -41,6 +42,8 @@ pub(crate) struct TableCursor {
     blocks: DataBlocks,
     data: BlockRange,
     position: usize,
+    /// True if `data` is the [heads](super::heads) of the partition, which serve only seeks.
+    is_at_head: bool,
 }
 
 /// The data blocks that a scan has left.
@@ -63,12 +66,21 @@ impl TableCursor {
         let top = BlockRange::of_index(table.read_top(&mut scan.reader)?, table, scan);
         let mut blocks = DataBlocks { top, index: None, frame_len: 0 };
         let first = blocks.next(table, scan)?;
-        Ok(first.map(|(data, position)| Self { table: table.clone(), blocks, data, position }))
+        Ok(first.map(|(data, position)| Self {
+            table: table.clone(),
+            blocks,
+            data,
+            position,
+            is_at_head: false,
+        }))
     }
 
     /// Moves to the next entry. Returns false at the end.
     #[inline]
     pub(crate) fn advance(&mut self, scan: &mut ScanState) -> Result<bool> {
+        if self.is_at_head {
+            return self.reopen_at(kiva_base::successor(self.key()), scan);
+        }
         if let Some(position) = self.data.next(scan.order) {
             self.position = position;
             return Ok(true);
@@ -81,14 +93,60 @@ impl TableCursor {
     /// Moves forward to the start of the scan, which has passed the cursor. Returns false at the
     /// end. Reads no block that it already holds.
     pub(crate) fn seek(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let is_in_block = self.data.skip_below(&scan.span.start);
+        if (self.is_at_head || !is_in_block)
+            && is_past_versions(&scan.span.start)
+            && self.seek_head(scan)?
+        {
+            return Ok(true);
+        }
         let target = &scan.span.start;
+        if self.is_at_head {
+            return self.reopen_at(target.clone(), scan);
+        }
         // An index has last keys, so the same search serves each of the three levels.
-        if !self.data.skip_below(target)
-            && !self.blocks.index.as_mut().is_some_and(|index| index.skip_below(target))
+        if !is_in_block && !self.blocks.index.as_mut().is_some_and(|index| index.skip_below(target))
         {
             self.blocks.top.skip_below(target);
         }
         self.advance(scan)
+    }
+
+    /// Moves to the head at the start of the scan. Returns false, and stays, if it finds none.
+    fn seek_head(&mut self, scan: &mut ScanState) -> Result<bool> {
+        if let Some(position) = self.data.next(Order::Forward) {
+            self.position = position;
+            return Ok(true);
+        }
+        let top = &mut self.blocks.top;
+        let partition = top.block.seek_from(top.current(Order::Forward), &scan.span.start);
+        if partition >= top.positions.end {
+            return Ok(false);
+        }
+        let Some(heads) = self.table.read_heads(&top.block, partition, &mut scan.reader)? else {
+            return Ok(false);
+        };
+        let mut heads = BlockRange::new(heads, &self.table, scan);
+        let Some(first) = heads.next(Order::Forward) else { return Ok(false) };
+        top.positions.start = partition + 1;
+        self.blocks.index = None;
+        self.data = heads;
+        self.position = first;
+        self.is_at_head = true;
+        Ok(true)
+    }
+
+    /// Returns from the heads to the data blocks. Returns false at the end.
+    #[cold]
+    fn reopen_at(&mut self, key: Bytes, scan: &mut ScanState) -> Result<bool> {
+        let start = std::mem::replace(&mut scan.span.start, key);
+        let reopened = Self::open(&self.table, scan);
+        scan.span.start = start;
+        Ok(reopened?.map(|cursor| *self = cursor).is_some())
+    }
+
+    pub(crate) fn is_at_head(&self) -> bool {
+        self.is_at_head
     }
 
     /// Returns the key up to which the blocks ahead are [deleted](super::deleted) at `ts`, but none
@@ -106,13 +164,15 @@ impl TableCursor {
             (0..handles).all(|_| FrameHandle::decode(&mut fields).is_some())
                 && DeletedSince::decode(&mut fields).holds_at(ts)
         };
-        let index = self.blocks.index.as_ref()?;
-        if !is_deleted(index.block.value(index.current(order)).1, 1) {
+        // Each with the number of handles in its entries. At a head there is only the top one.
+        let mut indexes = self.blocks.index.iter().map(|it| (it, 1)).chain([(&self.blocks.top, 2)]);
+        let (lowest, handles) = indexes.clone().next()?;
+        if !is_deleted(lowest.block.value(lowest.current(order)).1, handles) {
             return None;
         }
-        let bound = index
-            .bound_ahead(order, limit, |entry| is_deleted(entry, 1))
-            .or_else(|| self.blocks.top.bound_ahead(order, limit, |entry| is_deleted(entry, 2)));
+        let bound = indexes.find_map(|(index, handles)| {
+            index.bound_ahead(order, limit, |entry| is_deleted(entry, handles))
+        });
         Some(bound.map_or(limit, |bound| nearer(order, bound, limit)))
     }
 

@@ -16,6 +16,7 @@ use kiva_base::{Timestamp, codec};
 
 use crate::tree::format::block::ValueKind;
 use crate::tree::format::encoding::{ByteReader, put_varints};
+use crate::tree::format::frame::FrameHandle;
 use crate::{Cf, CompactionFilterFactory, VersionKind};
 
 /// Timestamp from which some entries show no value; `MAX` if they may show one for ever.
@@ -25,7 +26,7 @@ pub(super) struct DeletedSince(Timestamp);
 impl DeletedSince {
     const NEVER: Self = Self(Timestamp::MAX);
 
-    /// Reads the end of an index entry.
+    /// Reads the field after the handles of an index entry.
     pub(super) fn decode(fields: &mut ByteReader<'_>) -> Self {
         fields.varint().map_or(Self::NEVER, |ts| Self(Timestamp(ts)))
     }
@@ -67,9 +68,12 @@ impl DeletedCollector {
         std::mem::take(&mut self.block).encode(entry);
     }
 
-    /// Completes the entry of a partition in the top index.
-    pub(super) fn finish_partition(&mut self, entry: &mut Vec<u8>) {
-        std::mem::take(&mut self.partition).encode(entry);
+    /// Completes the entry of a partition in the top index. Only a last field can be left out.
+    pub(super) fn finish_partition(&mut self, entry: &mut Vec<u8>, heads: Option<FrameHandle>) {
+        let since = std::mem::take(&mut self.partition);
+        let Some(heads) = heads else { return since.encode(entry) };
+        put_varints(entry, [since.0.0]);
+        heads.encode(entry);
     }
 
     fn deleted_since(

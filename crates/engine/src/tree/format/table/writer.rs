@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kiva_base::map::SeededMap;
 
 use super::deleted::DeletedCollector;
+use super::heads::HeadsCollector;
 use super::stats::{ExpiryCounter, TableStats};
 use super::{Sstable, TableTotals};
 use crate::limits::{BLOCK_SIZE, PARTITION_BLOCKS};
@@ -41,6 +42,7 @@ pub(crate) struct TableWriter {
     /// `None` if no pair of the engine expires.
     expiries: Option<ExpiryCounter>,
     deleted: DeletedCollector,
+    heads: HeadsCollector,
 }
 
 impl TableWriter {
@@ -67,6 +69,7 @@ impl TableWriter {
             pointer: Vec::new(),
             expiries: store.options.now().map(|_| ExpiryCounter::default()),
             deleted: DeletedCollector::default(),
+            heads: HeadsCollector::default(),
         })
     }
 
@@ -175,6 +178,7 @@ impl TableWriter {
         }
         self.totals.entries += 1;
         self.deleted.add(self.store.options.compaction_filter.as_deref(), key, (kind, value));
+        self.heads.add(self.data.last_key(), key, kind, value);
         self.data.add(key, kind, value);
         if self.data.is_full() {
             self.finish_block()?;
@@ -206,7 +210,8 @@ impl TableWriter {
             self.index.finish(|block| self.file.append(block))?.encode(&mut handles);
             self.file.append(&bloom::build(&self.hashes))?.encode(&mut handles);
             self.hashes.clear();
-            self.deleted.finish_partition(&mut handles);
+            let heads = self.heads.finish(|block| self.file.append(block)).transpose()?;
+            self.deleted.finish_partition(&mut handles, heads);
             self.top.add(self.data.last_key(), ValueKind::Inline, &handles);
         }
         Ok(())

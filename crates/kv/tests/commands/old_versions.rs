@@ -1,4 +1,4 @@
-//! Scans of the tree skip deleted keys, and return what they would without that.
+//! Scans of the tree skip old versions and deleted keys, and return what they would without that.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ fn scans_soon_skip_deleted_keys_in_both_directions_and_the_engine_comes_to_rest(
             assert_eq!(first, Some(key(live)));
             blocks
         }));
-        assert!(blocks[0] > 300 && blocks[30..].iter().all(|it| *it <= 6), "{blocks:?}");
+        assert!(blocks[0] > 300 && blocks[30..].iter().all(|it| *it <= 10), "{blocks:?}");
         assert_eq!((tree.stats().flushes, tree.stats().compactions), (2, 2));
     }
 }
@@ -105,25 +105,28 @@ fn a_reader_that_is_older_than_the_keys_causes_no_compaction() {
 /// older versions reappear.
 #[test]
 fn scans_of_the_tree_equal_those_of_a_map() {
-    const KEYS: u64 = 1_500;
-    for seed in 0..8 {
+    for seed in 0..12 {
         let mut state = seed;
         let mut draw = |bound: u64| split_mix::next(&mut state) % bound;
         let (tree, _directory) = open_tree([64 << 10, 64 << 20][seed as usize % 2]);
         let map = MemoryEngine::new();
         let write = |batch: &WriteBatch| tree.write(batch).and(map.write(batch)).unwrap();
-        write(&versions(0..KEYS, WriteKind::Put, 10, 500));
-        write(&versions(0..KEYS, WriteKind::Delete, 20, 0));
+        let (keys, deleted, puts) =
+            [(1_500, 0..1_500, 10..11), (160, 50..120, 2..19)][seed as usize / 6].clone();
+        for ts in puts {
+            write(&versions(0..keys, WriteKind::Put, ts, 500));
+        }
+        write(&versions(deleted, WriteKind::Delete, 20, 0));
         tree.compact().unwrap();
         for round in 0..24 {
-            let first = draw(KEYS);
+            let first = draw(keys);
             let ts = 5 * (1 + draw(8));
             let mut batch = WriteBatch::new();
             match draw(8) {
                 0 | 1 => batch = versions(first..first + 1, WriteKind::Put, ts, 500),
-                2 => batch = versions(first..first + draw(500), WriteKind::Delete, ts, 0),
+                2 => batch = versions(first..first + draw(keys / 3), WriteKind::Delete, ts, 0),
                 3 => batch = versions(first..first + draw(50), WriteKind::Lock, ts, 0),
-                4 => batch.delete(Cf::Write, &record_key(first, 20)),
+                4 => batch.delete(Cf::Write, &record_key(first, 18 + 2 * draw(2))),
                 5 => {
                     let end = record_key(first + 1 + draw(20), 15);
                     let range = KeyRange::new(record_key(first, ts), end).unwrap();
@@ -144,8 +147,8 @@ fn scans_of_the_tree_equal_those_of_a_map() {
             }
             for order in ORDERS {
                 let request = Scan {
-                    start: key(draw(KEYS / 4)),
-                    end: key(KEYS - draw(KEYS / 4)),
+                    start: key(draw(keys / 4)),
+                    end: key(keys - draw(keys / 4)),
                     version: Timestamp(17 + draw(30)),
                     limit: 100,
                     order,
@@ -167,6 +170,22 @@ fn an_older_snapshot_still_has_the_keys_that_were_deleted_later() {
     tree.flush().unwrap();
     let firsts = [19, 20, 29, 30].map(|version| first_key(&tree, Order::Forward, version).0);
     assert_eq!(firsts, [Some(key(0)), Some(key(500)), Some(key(500)), None]);
+}
+
+#[test]
+fn a_scan_of_long_histories_reads_few_blocks() {
+    let (tree, _directory) = open_tree(64 << 20);
+    for ts in 2..=51 {
+        tree.write(&versions(0..300, WriteKind::Put, ts, 100)).unwrap();
+    }
+    tree.flush().unwrap();
+    let before = tree.stats().data_blocks_read;
+    let pairs = scan(&tree, &Scan { version: Timestamp(60), limit: 1_000, ..Scan::default() });
+    let value = || vec![51; 100].into();
+    let newest = |it| Pair::Value { key: key(it), value: value(), commit_ts: Timestamp::ZERO };
+    assert_eq!(pairs, Vec::from_iter((0..300).map(newest)));
+    let blocks = tree.stats().data_blocks_read - before;
+    assert!(blocks < 30, "{blocks} blocks for 300 keys");
 }
 
 kiva_testkit::witnesses! {
