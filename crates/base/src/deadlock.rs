@@ -8,13 +8,13 @@ use crate::error::WaitFor;
 use crate::key::Key;
 use crate::timestamp::Timestamp;
 
-/// Wait that concerns a reservation instead of a lock. In the wait-for graph a reservation goes by
-/// its age, and its edges have no key.
+/// Wait outside the queue of a lock, which counts only in a cycle through a reservation. In the
+/// wait-for graph a reservation goes by its age, and these edges have no key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReservationWait {
     /// A claim holds back a writer. A cycle is broken here, and nobody fails: the writer passes.
     Claim,
-    /// A reservation waits for an older one, for its transaction, or for a lock in the way of that.
+    /// A reservation waits for an older one or for its transaction, or a client polls for a lock.
     Turn,
 }
 

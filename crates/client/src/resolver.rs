@@ -119,7 +119,7 @@ fn stronger_rival<'l>(
         return None;
     }
     // Three rivals of mixed kinds can still form a cycle, and so can a wait for a pessimistic lock.
-    // No deadlock detector sees a prewrite or a read.
+    // The deadlock detector aborts no prewrite and no read.
     let has_waited = now.since(*rivalry.waits_since.get_or_insert(now)) >= rivalry.wait_max;
     let may_deadlock = |lock: &LockInfo| rivalry.outranks(lock) || is_pessimistic(lock);
     let stronger =

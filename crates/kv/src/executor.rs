@@ -465,7 +465,7 @@ impl Shared {
     fn report_locks<C: Command>(&self, command: &C, reply: &C::Reply) {
         C::visit_locks(reply, &mut |lock| {
             self.concurrency.on_lock_met(lock);
-            self.concurrency.wait_table().on_refused(command.start_ts(), lock);
+            self.concurrency.wait_table().on_refused(command.start_ts(), lock, self.clock.now());
         });
     }
 

@@ -56,6 +56,12 @@ pub(crate) const LOCK_SCAN_KEYS: std::ops::RangeInclusive<usize> = 16..=1024;
 /// Bytes of locked pairs after which such a scan returns.
 pub(crate) const LOCK_SCAN_SIZE_MAX: usize = 1024 * 1024;
 
+/// Time without another request after which a client no longer counts as waiting for a lock.
+pub(crate) const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// Most such waits that a store keeps for the deadlock detector.
+pub(crate) const POLLS_MAX: usize = 1_024;
+
 /// Memory of all reservations of a store in bytes: for thousands of waiting transactions. Each
 /// write looks through them, and further ones back off as they do on other stores.
 pub(crate) const RESERVATIONS_SIZE_MAX: usize = 4 * 1024 * 1024;

@@ -21,6 +21,7 @@
 //! rejected with that cycle. Cycles across stores or through reservations are found by the
 //! scheduler, and broken here ([`WaitTable::break_deadlock`]).
 
+mod polls;
 pub(crate) mod reservations;
 mod turns;
 
@@ -34,10 +35,13 @@ use bytes::Bytes;
 use kiva_base::clock::with_timeout;
 use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::{Deadlock, WaitFor};
-use kiva_base::{Clock, EncodedKey, IgnorePoison, Key, Moment, RegionId, Timestamp, deadlock};
+use kiva_base::{
+    Clock, EncodedKey, IgnorePoison, Key, LockInfo, Moment, RegionId, Timestamp, deadlock,
+};
 use kiva_engine::{Cf, Op, ops_of};
 use kiva_txn::lock::Lock;
 
+use self::polls::LockPolls;
 use self::reservations::Reservations;
 use crate::limits::{LOCK_TURN, LOCK_WAIT_MAX};
 
@@ -67,6 +71,7 @@ struct State {
     /// beyond it until the key is locked, so that the other waiters do not each get a turn.
     turns: BTreeMap<Bytes, (Timestamp, Moment)>,
     reservations: Reservations,
+    polls: LockPolls,
 }
 
 /// Reason for which a request must leave a free key to an older transaction.
@@ -284,12 +289,21 @@ impl WaitTable {
         }
     }
 
+    /// Notes that a lock has refused a request of `txn`.
+    pub(crate) fn on_refused(&self, txn: Timestamp, lock: &LockInfo, now: Moment) {
+        let polls = &mut self.state().polls;
+        for holder in lock.holders() {
+            polls.on_refused(txn, holder, now);
+        }
+    }
+
     /// Returns the wait-for graph: first the waits for locks, each kind by age.
     pub(crate) fn all(&self, now: Moment) -> Vec<WaitFor> {
         let mut all = self.update(now, |state| {
+            let polls = state.polls.edges(now);
             let txns: BTreeSet<_> = state.waiting_txns.keys().map(|(txn, _)| *txn).collect();
             let waits = txns.into_iter().flat_map(|txn| state.waits_of(txn));
-            Vec::from_iter(state.reservations.edges().chain(waits))
+            Vec::from_iter(state.reservations.edges().chain(polls).chain(waits))
         });
         all.sort_by_key(|wait| ReservationWait::of(wait).is_some());
         all

@@ -18,7 +18,7 @@
 //! No later writer may have such a lock. So the client first claims with its age, and only then
 //! takes the start timestamp, which replaces the age. A writer that is held back may still have a
 //! lock on another key, for which one of the earlier writers waits. The deadlock detector then
-//! lets it pass. But that does not see the prewrites of those writers, which poll. So after two
+//! lets it pass. But it misses an owner whose attempts fail within milliseconds. So after two
 //! lost attempts the claim lets all writers pass, and counts from the third; again after four more,
 //! eight more, and so on. At a fixed interval, each group would keep the owner losing.
 //!
@@ -69,8 +69,6 @@ struct Claim {
     ends: Moment,
     /// Later writers that pass all the same.
     exempt: BTreeSet<Timestamp>,
-    /// Holders of the locks for which the current attempt was refused.
-    blocked_by: BTreeSet<Timestamp>,
 }
 
 /// Keys that a transaction reads and writes.
@@ -192,7 +190,6 @@ impl Reservations {
         if start_ts > claim.owner {
             claim.owner = start_ts;
             claim.attempts += 1;
-            claim.blocked_by.clear();
             if (claim.attempts + 1).is_power_of_two() {
                 claim.since = start_ts;
                 self.relaxed.push(age);
@@ -205,14 +202,6 @@ impl Reservations {
     pub(super) fn exempt(&mut self, age: Timestamp, txn: Timestamp) {
         if let Some(claim) = self.by_age.get_mut(&age).and_then(|it| it.claim.as_mut()) {
             claim.exempt.insert(txn);
-        }
-    }
-
-    /// Notes that a request of `txn` was refused for a lock. Its client then polls.
-    pub(super) fn on_refused(&mut self, txn: Timestamp, holders: Vec<Timestamp>) {
-        let mut claims = self.by_age.values_mut().filter_map(|it| it.claim.as_mut());
-        if let Some(claim) = claims.find(|claim| claim.owner == txn) {
-            claim.blocked_by.extend(holders);
         }
     }
 
@@ -243,14 +232,12 @@ impl Reservations {
         })
     }
 
-    /// Returns the edges from each claim to the transactions that must end before it does.
+    /// Returns the edges from each claim to its current attempt.
     pub(super) fn edges(&self) -> impl Iterator<Item = WaitFor> {
         let claims = self.by_age.iter().filter_map(|(age, it)| Some((*age, it.claim.as_ref()?)));
-        claims.flat_map(|(age, claim)| {
-            let awaited =
-                claim.blocked_by.iter().chain([&claim.owner]).filter(move |it| **it != age);
-            awaited.map(move |txn| ReservationWait::Turn.edge(age, *txn))
-        })
+        claims
+            .filter(|(age, claim)| claim.owner != *age)
+            .map(|(age, claim)| ReservationWait::Turn.edge(age, claim.owner))
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::deadlock::ReservationWait;
-use kiva_base::{Key, LockInfo, Moment, Timestamp};
+use kiva_base::{Key, Moment, Timestamp};
 
 use super::reservations::{Footprint, RivalReservation, Turn};
 use super::{LockWaiter, State, WaitHandle, WaitQueue, WaitTable};
@@ -79,13 +79,6 @@ impl WaitTable {
         drop(state);
         for waker in woken {
             waker.wake();
-        }
-    }
-
-    /// Notes that a lock has refused a request of `txn`, which may own a claim.
-    pub(crate) fn on_refused(&self, txn: Timestamp, lock: &LockInfo) {
-        if self.has_reservations() {
-            self.state().reservations.on_refused(txn, lock.holders());
         }
     }
 

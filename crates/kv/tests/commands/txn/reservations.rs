@@ -198,9 +198,10 @@ fn a_locking_scan_skips_every_blocker() {
 }
 
 #[test]
-fn a_writer_passes_a_claim_whose_owner_waits_for_its_lock() {
+fn a_writer_passes_a_claim_whose_owner_waits_for_it_through_another() {
     let store = store_with("none");
     store.write(lock_request("other", 10)).unwrap().unwrap();
+    store.write(lock_request("third", 4)).unwrap().unwrap();
     claim_all_keys(&store);
     let mut writer = start(&store, CommandKind::Prewrite);
     assert!(writer.as_mut().now_or_never().is_none());
@@ -210,9 +211,11 @@ fn a_writer_passes_a_claim_whose_owner_waits_for_its_lock() {
             waits.iter().find(|it| ReservationWait::of(it) == Some(ReservationWait::Claim))?;
         find_cycle(own, |txn| waits.iter().filter(|it| it.txn == txn).cloned().collect())
     };
-    assert_eq!(cycle(), None);
-    store.write(prewrite(&[("other", MutationOp::Delete)], AGE.0)).unwrap().unwrap_err();
-    store.executor.break_deadlock(cycle().expect("the owner polls for the lock"));
+    for (key, txn) in [("third", AGE.0), ("other", 4)].repeat(2) {
+        assert_eq!(cycle(), None);
+        store.write(prewrite(&[(key, MutationOp::Delete)], txn)).unwrap().unwrap_err();
+    }
+    store.executor.break_deadlock(cycle().expect("both poll for a lock"));
     assert!(block_on(writer));
 }
 
