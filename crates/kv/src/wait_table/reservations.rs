@@ -244,7 +244,10 @@ impl Reservations {
 impl Reservation {
     fn hold(&mut self, hold: Duration, now: Moment) {
         let expires = now + hold.min(Reserve::HOLD_MAX);
-        self.expires = self.claim.as_ref().map_or(expires, |claim| claim.ends.min(expires));
+        // A client claims its turn once its other stores have answered. If it has gone, or the
+        // request was a late duplicate, its rivals should not wait for the whole hold.
+        let unclaimed_end = now + LOCK_WAIT_MAX * 5 / 4;
+        self.expires = self.claim.as_ref().map_or(unclaimed_end, |claim| claim.ends).min(expires);
     }
 }
 

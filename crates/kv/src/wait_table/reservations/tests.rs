@@ -116,3 +116,13 @@ fn thousands_of_rivals_fit_and_more_are_declined() {
     all.release(Timestamp(1), at(0));
     assert!(!is_declined(&first));
 }
+
+#[test]
+fn a_turn_that_is_not_claimed_ends_soon() {
+    let all = WaitTable::default();
+    let has_turn = |age, now_ms| {
+        let turn = all.reserve(Timestamp(age), &footprint("", "w"), Reserve::HOLD_MAX, at(now_ms));
+        matches!(turn, Turn::Granted)
+    };
+    assert!(has_turn(1, 0) && !has_turn(2, 1_100) && has_turn(2, 1_250));
+}
