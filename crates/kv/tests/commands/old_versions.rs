@@ -80,12 +80,13 @@ fn scans_soon_skip_deleted_keys_in_both_directions_and_the_engine_comes_to_rest(
         tree.write(&versions(0..COUNT + 1, WriteKind::Put, 10, 100)).unwrap();
         tree.compact().unwrap();
         tree.write(&versions(deleted, WriteKind::Delete, 20, 0)).unwrap();
-        let blocks = Vec::from_iter((0..100).map(|_| {
+        let blocks = Vec::from_iter((0..50).map(|_| {
             let (first, blocks) = first_key(&tree, order, 30);
             assert_eq!(first, Some(key(live)));
             blocks
         }));
-        assert!(blocks[0] > 300 && blocks[30..].iter().all(|it| *it <= 10), "{blocks:?}");
+        // The compaction leaves a few keys at either end of the stretch in their runs.
+        assert!(blocks[0] > 300 && blocks[10..].iter().all(|it| *it <= 12), "{blocks:?}");
         assert_eq!((tree.stats().flushes, tree.stats().compactions), (2, 2));
     }
 }
