@@ -1,6 +1,6 @@
 //! Newest versions, kept apart from the old ones.
 //!
-//! Where keys have long histories, a scan would read a block for each key. So such a partition has
+//! A scan of keys with long histories would read a block for each key. So such a partition has
 //! one more block, with a copy of the first entry of each key: its *head*.
 //!
 //! ```text
