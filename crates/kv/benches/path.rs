@@ -41,7 +41,7 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::range_journal::RangeJournalPort;
-use kiva_kv::{ApiVersion, CommandContext, Executor, ExecutorPorts, InlinePool, KeyMode};
+use kiva_kv::{ApiVersion, CommandContext, Dispatch, Executor, ExecutorPorts, InlinePool, KeyMode};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -232,7 +232,7 @@ impl BenchStore {
                 let pairs = vec![PutPair { key, value, ttl_s: 0 }];
                 let command = RawBatchPut { cf: String::new(), for_cas: false, pairs };
                 Box::pin(async move {
-                    executor.write(&ctx, command).await.expect("a write");
+                    command.dispatch(&executor, &ctx).await.expect("a write");
                 })
             }
             "get" => {
@@ -267,16 +267,20 @@ impl BenchStore {
             "commit" => {
                 let command = prewrite(CommitMode::OnePhase);
                 Box::pin(async move {
-                    let reply = executor.write(&ctx, command).await.expect("a write");
+                    let reply = command.dispatch(&executor, &ctx).await.expect("a write");
                     assert!(reply.is_ok_and(|it| it.one_pc_commit_ts > start_ts));
                 })
             }
             "two-phases" => {
                 let command = prewrite(CommitMode::TwoPhases);
                 Box::pin(async move {
-                    executor.write(&ctx, command).await.expect("a write").expect("no rival");
+                    command.dispatch(&executor, &ctx).await.expect("a write").expect("no rival");
                     let commit = Commit { keys: vec![key], start_ts, commit_ts: scheduler.next() };
-                    executor.write(&ctx, commit).await.expect("a write").expect("it has the lock");
+                    commit
+                        .dispatch(&executor, &ctx)
+                        .await
+                        .expect("a write")
+                        .expect("it has the lock");
                 })
             }
             "read" => Box::pin(async move {

@@ -73,7 +73,7 @@ pub(crate) async fn execute(
         KvRequest::ScanLock(it) => KvReply::ScanLock(Ok(it.dispatch(executor, target).await?)),
         KvRequest::PessimisticLock(it) => {
             let wait = WaitPolicy::of_timeout(it.wait_timeout());
-            KvReply::PessimisticLock(executor.lock(target, it, wait).await?)
+            KvReply::PessimisticLock((it, wait).dispatch(executor, target).await?)
         }
         KvRequest::RawGet(it) => KvReply::RawGet(Ok(executor.read(target, it).await?)),
         KvRequest::RawBatchGet(it) => KvReply::RawBatchGet(Ok(executor.read(target, it).await?)),
@@ -81,22 +81,22 @@ pub(crate) async fn execute(
         KvRequest::RawScan(it) => KvReply::RawScan(Ok(executor.read(target, it).await?)),
         KvRequest::RawChecksum(it) => KvReply::RawChecksum(Ok(executor.read(target, it).await?)),
         KvRequest::RawPut(it) => {
-            KvReply::RawWritten(executor.write(target, RawBatchPut::from(it)).await.map(Ok)?)
+            KvReply::RawWritten(RawBatchPut::from(it).dispatch(executor, target).await.map(Ok)?)
         }
         KvRequest::RawBatchPut(it) => {
-            KvReply::RawWritten(executor.write(target, it).await.map(Ok)?)
+            KvReply::RawWritten(it.dispatch(executor, target).await.map(Ok)?)
         }
         KvRequest::RawDelete(it) => {
-            KvReply::RawWritten(executor.write(target, RawBatchDelete::from(it)).await.map(Ok)?)
+            KvReply::RawWritten(RawBatchDelete::from(it).dispatch(executor, target).await.map(Ok)?)
         }
         KvRequest::RawBatchDelete(it) => {
-            KvReply::RawWritten(executor.write(target, it).await.map(Ok)?)
+            KvReply::RawWritten(it.dispatch(executor, target).await.map(Ok)?)
         }
         KvRequest::RawDeleteRange(it) => {
-            KvReply::RawWritten(executor.delete_range(target, it).await.map(Ok)?)
+            KvReply::RawWritten(it.dispatch(executor, target).await.map(Ok)?)
         }
         KvRequest::RawCompareAndSwap(it) => {
-            KvReply::RawCompareAndSwap(Ok(executor.write(target, it).await?))
+            KvReply::RawCompareAndSwap(Ok(it.dispatch(executor, target).await?))
         }
     })
 }

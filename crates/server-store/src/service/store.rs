@@ -50,7 +50,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kiva_api::commands::COMMANDS;
 use kiva_base::ClusterId;
-use kiva_kv::command::WriteCommand;
 use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 use kiva_proto::coprocessor::{Request as CoprocessorRequest, Response as CoprocessorResponse};
 use kiva_proto::kvrpcpb::*;
@@ -157,17 +156,6 @@ impl FrontService for StoreServer {
 }
 
 impl Methods {
-    /// Executes a write command. Waits for the store loop with batched wakeups, because it
-    /// completes many commands at once.
-    async fn write<C: WriteCommand>(
-        &self,
-        target: &CommandContext,
-        command: C,
-    ) -> Result<C::Reply, Error> {
-        let written = pin!(self.executor.write(target, command));
-        self.wakeups.wait_for(written).await
-    }
-
     #[cfg(not(feature = "sql"))]
     async fn coprocessor(
         self: Arc<Self>,
@@ -177,7 +165,8 @@ impl Methods {
         Ok(CoprocessorResponse { other_error, ..Default::default() })
     }
 
-    /// Executes a transactional command that may write, with the same wakeups.
+    /// Executes a command that may write. Waits for the store loop with batched wakeups, because it
+    /// completes many commands at once.
     async fn dispatch<C: Dispatch>(
         &self,
         target: &CommandContext,

@@ -27,12 +27,13 @@ impl Methods {
     methods! {
         raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse = executor.read(RawBatchGet);
         raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse = executor.read(RawGetTtl);
-        raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse = write(RawBatchDelete);
+        raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse
+            = dispatch(RawBatchDelete);
         raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse
-            = executor.delete_range(RawDeleteRange);
+            = dispatch(RawDeleteRange);
         raw_scan(RawScanRequest) -> RawScanResponse = executor.read(RawScan);
         raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse = executor.read(RawBatchScan);
-        raw_compare_and_swap(RawCasRequest) -> RawCasResponse = write(RawCompareAndSwap);
+        raw_compare_and_swap(RawCasRequest) -> RawCasResponse = dispatch(RawCompareAndSwap);
         raw_checksum(RawChecksumRequest) -> RawChecksumResponse = executor.read(RawChecksum);
     }
 
@@ -57,7 +58,7 @@ impl Methods {
         let target = self.target(&request.context);
         let command = RawBatchPut::from(RawPut::decode(request));
         async move {
-            self.write(&target, command).await.map(|reply| RawPutResponse::from_reply(Ok(reply)))
+            self.dispatch(&target, command).await.map(|reply| RawPutResponse::from_reply(Ok(reply)))
         }
     }
 
@@ -67,7 +68,7 @@ impl Methods {
     ) -> Result<RawBatchPutResponse, Error> {
         let target = self.target(&request.context);
         Ok(RawBatchPutResponse::from_reply(match RawBatchPut::decode(request) {
-            Ok(command) => self.write(&target, command).await.map(Ok)?,
+            Ok(command) => self.dispatch(&target, command).await.map(Ok)?,
             Err(refusal) => Err(refusal),
         }))
     }
@@ -77,7 +78,7 @@ impl Methods {
         request: RawDeleteRequest,
     ) -> Result<RawDeleteResponse, Error> {
         let target = self.target(&request.context);
-        let reply = self.write(&target, RawBatchDelete::from(RawDelete::decode(request))).await;
+        let reply = self.dispatch(&target, RawBatchDelete::from(RawDelete::decode(request))).await;
         reply.map(|reply| RawDeleteResponse::from_reply(Ok(reply)))
     }
 

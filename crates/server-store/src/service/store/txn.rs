@@ -1,6 +1,5 @@
 //! Methods of the transactional API.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -185,7 +184,6 @@ impl Methods {
             command.tag = Bytes::new();
         }
         let form = LockReplyForm::of(&command);
-        let locked = pin!(self.executor.lock(&target, command, policy));
-        Ok(encode_locked_keys(form, self.wakeups.wait_for(locked).await?))
+        Ok(encode_locked_keys(form, self.dispatch(&target, (command, policy)).await?))
     }
 }

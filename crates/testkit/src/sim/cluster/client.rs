@@ -13,7 +13,7 @@ use kiva_client::Client;
 use kiva_client::rpc::{RegionInfo, SchedulerPort};
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
-use kiva_kv::{ApiVersion, CommandContext, Error, KeyMode};
+use kiva_kv::{ApiVersion, CommandContext, Dispatch, Error, KeyMode};
 
 use super::client_ports::SimPorts;
 use super::etcd_member::EtcdConnection;
@@ -341,18 +341,18 @@ pub(super) async fn serve(
         }
         RequestBody::Put(key, value) => {
             let pairs = vec![PutPair { key, value, ttl_s }];
-            executor
-                .write(&target, RawBatchPut { cf, for_cas: false, pairs })
+            RawBatchPut { cf, for_cas: false, pairs }
+                .dispatch(executor, &target)
                 .await
                 .map(|()| StoreReply::Done)
         }
-        RequestBody::Delete(key) => executor
-            .write(&target, RawBatchDelete { cf, for_cas: false, keys: vec![key] })
+        RequestBody::Delete(key) => RawBatchDelete { cf, for_cas: false, keys: vec![key] }
+            .dispatch(executor, &target)
             .await
             .map(|()| StoreReply::Done),
         RequestBody::Swap { key, expected, new } => {
             let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s };
-            let swap = executor.write(&target, command).await;
+            let swap = command.dispatch(executor, &target).await;
             swap.map(|swap| {
                 StoreReply::Swapped(CasResult { swapped: swap.succeeded, previous: swap.previous })
             })

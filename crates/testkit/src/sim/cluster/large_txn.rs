@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use kiva_base::KeyError;
-use kiva_kv::{CommandContext, Error, Executor, KeyMode};
+use kiva_kv::{CommandContext, Dispatch, Error, Executor, KeyMode};
 
 use super::client::SimClient;
 use super::keys;
@@ -78,16 +78,16 @@ pub(super) async fn execute(
     let one = |error: KeyError| vec![error];
     Ok(message::StoreReply::LargeTxn(match request {
         LargeTxnRequest::Flush(part) => {
-            executor.write(target, part).await?.map(|_| LargeTxnReply::Done)
+            part.dispatch(executor, target).await?.map(|_| LargeTxnReply::Done)
         }
         LargeTxnRequest::ReadBack(request) => {
             executor.read(target, request).await?.map(LargeTxnReply::Writes).map_err(one)
         }
         LargeTxnRequest::Heartbeat(request) => {
-            executor.write(target, request).await?.map(|_| LargeTxnReply::Done).map_err(one)
+            request.dispatch(executor, target).await?.map(|_| LargeTxnReply::Done).map_err(one)
         }
         LargeTxnRequest::Commit(request) => {
-            executor.write(target, request).await?.map(LargeTxnReply::Committed).map_err(one)
+            request.dispatch(executor, target).await?.map(LargeTxnReply::Committed).map_err(one)
         }
         LargeTxnRequest::ResolveLocks(_, find) => {
             let finished = executor.resolve_region(target, find).await?;

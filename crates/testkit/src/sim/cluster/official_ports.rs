@@ -3,7 +3,7 @@
 use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Key, RegionError, RegionId};
-use kiva_kv::{CommandContext, Error, Executor, KeyMode, WaitPolicy};
+use kiva_kv::{CommandContext, Dispatch, Error, Executor, KeyMode, WaitPolicy};
 use kiva_raftstore::limits::PROPOSAL_TIMEOUT_TICKS;
 use kiva_raftstore::options::Options;
 
@@ -55,9 +55,10 @@ pub(super) async fn execute(
     let before = leadership();
     let command = Box::pin(async {
         match request {
-            KvRequest::PessimisticLock(lock) => {
-                executor.lock(target, lock, WaitPolicy::DEFAULT).await.map(KvReply::PessimisticLock)
-            }
+            KvRequest::PessimisticLock(lock) => (lock, WaitPolicy::DEFAULT)
+                .dispatch(executor, target)
+                .await
+                .map(KvReply::PessimisticLock),
             request => store_service::execute(executor, target, &[], request).await,
         }
     });
