@@ -15,7 +15,7 @@ use crate::outcome::{KeyResult, TxnError};
 use crate::read_rules::{LockCheck, ReadRules, ResponseSize};
 use crate::reader::{decode_lock_entry, end_of_records};
 use crate::requirements::Requirements;
-use scanner::{ScanMode, Scanner};
+use scanner::{ScanMode, ScanSources, Scanner};
 pub use stream::ScanStream;
 
 impl Requirements for Scan {
@@ -43,7 +43,7 @@ pub fn scan(
         let pair_count = found.pairs.len();
         let scanned_count = found.scanned;
         let size = found.size;
-        let mut records = Scanner::open(view, request.into(), rules, &range, None)?;
+        let mut records = Scanner::open(view, request.into(), rules, &range, ScanSources::Records)?;
         let refusal = found.fill_from(&mut records, request, rules)?;
         // The scan has read up to its last key, or else the whole range.
         let is_stopped_early = refusal.is_some() || found.pairs.len() >= request.limit;
@@ -57,7 +57,8 @@ pub fn scan(
         found.pairs.truncate(pair_count);
         found.scanned = scanned_count;
         found.size = size;
-        let mut both = Scanner::open(view, request.into(), rules, &scanned, Some(&scanned))?;
+        let mut both =
+            Scanner::open(view, request.into(), rules, &scanned, ScanSources::RecordsAndLocks)?;
         if let Some(refusal) = found.fill_from(&mut both, request, rules)? {
             return Ok(Err(refusal));
         }
@@ -76,7 +77,7 @@ pub fn visit_sizes(
     mut visit: impl FnMut(&Key, usize),
 ) -> Result<(), TxnError> {
     let mode = ScanMode { order: Order::Forward, ..request.into() };
-    let mut scanner = Scanner::open(view, mode, rules, range, Some(range))?;
+    let mut scanner = Scanner::open(view, mode, rules, range, ScanSources::RecordsAndLocks)?;
     while let Some(pair) = scanner.next()? {
         match pair {
             Ok(Pair::Value { key, value, .. }) => visit(&key, key.as_bytes().len() + value.len()),

@@ -35,6 +35,13 @@ impl From<&Scan> for ScanMode {
     }
 }
 
+/// Column families that a scanner reads.
+#[derive(Clone, Copy)]
+pub(super) enum ScanSources {
+    Records,
+    RecordsAndLocks,
+}
+
 /// Iterates over write records, and optionally over locks in parallel, since a key may have only
 /// one of the two.
 pub(super) struct Scanner<'a> {
@@ -55,21 +62,24 @@ pub(super) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// Opens a scanner of the records in `range`, and of the locks in `locks`.
+    /// Opens a scanner of a range.
     pub(super) fn open(
         view: &'a dyn EngineSnapshot,
         mode: ScanMode,
         rules: &'a ReadRules,
         range: &KeyRange,
-        locks: Option<&KeyRange>,
+        sources: ScanSources,
     ) -> Result<Self, TxnError> {
-        let open = |cf, range| Cursor::open(view, cf, range, mode.order);
+        let open = |cf| Cursor::open(view, cf, range, mode.order);
         Ok(Self {
             mode,
             rules,
             reader: MvccReader::new(view),
-            locks: locks.map(|locks| open(Cf::Lock, locks)).transpose()?,
-            records: open(Cf::Write, range)?,
+            locks: match sources {
+                ScanSources::Records => None,
+                ScanSources::RecordsAndLocks => Some(open(Cf::Lock)?),
+            },
+            records: open(Cf::Write)?,
             long_values: LongValues::new(view, range, mode.order, ValueFamily::Value),
             legacy_values: LongValues::new(view, range, mode.order, ValueFamily::Default),
             key: Vec::new(),

@@ -6,7 +6,7 @@ use kiva_base::KeyRange;
 use kiva_base::error::KeyError;
 use kiva_engine::EngineSnapshot;
 
-use super::scanner::{ScanMode, Scanner};
+use super::scanner::{ScanMode, ScanSources, Scanner};
 use super::{has_blocking_lock, part_of_region, split_at_key};
 use crate::outcome::{KeyResult, TxnError};
 use crate::read_rules::ReadRules;
@@ -68,8 +68,9 @@ impl<'a> ScanStream<'a> {
     }
 
     fn start_at(&mut self, range: KeyRange) -> Result<(), TxnError> {
-        let locks = self.reads_locks.then_some(&range);
-        let scanner = Scanner::open(self.view, self.mode, self.rules, &range, locks)?;
+        let sources =
+            if self.reads_locks { ScanSources::RecordsAndLocks } else { ScanSources::Records };
+        let scanner = Scanner::open(self.view, self.mode, self.rules, &range, sources)?;
         self.rest = Some((range, scanner));
         Ok(())
     }
