@@ -59,10 +59,13 @@ struct HashBucket {
 }
 
 impl HashBucket {
+    fn may_contain(&self, hash: KeyHash) -> bool {
+        self.bits.load(Ordering::Relaxed) & bits(hash) == bits(hash)
+    }
+
     /// Returns a node that probably has the same key, or another version of it.
     fn hint(&self, hash: KeyHash) -> Option<NodeNumber> {
-        let is_known = self.bits.load(Ordering::Relaxed) & bits(hash) == bits(hash);
-        is_known.then(|| self.newest.load(Ordering::Acquire) as NodeNumber)
+        self.may_contain(hash).then(|| self.newest.load(Ordering::Acquire) as NodeNumber)
     }
 }
 
@@ -192,8 +195,7 @@ impl Memtable {
     /// Returns false if the memtable certainly has no key of the family, or none with the hash.
     pub(crate) fn may_contain(&self, cf: Cf, hash: Option<KeyHash>) -> bool {
         let Some(filter) = self.filter.get().filter(|_| self.has_family(cf)) else { return false };
-        let word = |hash: KeyHash| filter[hash.bucket(self.words)].bits.load(Ordering::Relaxed);
-        hash.is_none_or(|hash| word(hash) & bits(hash) == bits(hash))
+        hash.is_none_or(|hash| filter[hash.bucket(self.words)].may_contain(hash))
     }
 
     /// Looks up the newest entry of a key among some sequence numbers.
