@@ -72,7 +72,11 @@ impl CallBudget {
         origin: &CallOrigin,
         size: usize,
     ) -> Result<BytePermit, TxnError> {
-        let permit = self.0.take(size + CALL_MEMORY).unless_stalled(&SystemClock).await;
+        let bytes = size + CALL_MEMORY;
+        let permit = match self.0.try_take(bytes) {
+            None => self.0.take(bytes).unless_stalled(&SystemClock).await,
+            taken => taken,
+        };
         let permit =
             permit.ok_or_else(|| TxnError::Unavailable("the server is busy: try again".into()))?;
         if let Some(memory) = &origin.memory {
