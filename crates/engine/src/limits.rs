@@ -166,17 +166,8 @@ pub const RECLAIM_SPACE_SHARE: u64 = 2;
 /// Delay before a compaction is retried that did not fit on the disk.
 pub const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A family has many tombstones when they are 1/4 of its entries. Compacting them away rewrites at
-/// most this many pairs per tombstone.
+/// A table is measured even under load if tombstones are 1/4 of its entries.
 pub const TOMBSTONES_SHARE: u64 = 4;
-
-/// Tombstones that justify a compaction. A scan passes fewer within a millisecond, although they
-/// may still hide much data.
-pub const TOMBSTONES_MIN: u64 = 10_000;
-
-/// Hidden bytes that justify a compaction for fewer tombstones. Less is left to regular
-/// compactions.
-pub const TOMBSTONES_HIDDEN_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
 /// Bytes of a new file that are handed to the disk at once.
 pub const WRITE_BUFFER_BYTES: usize = 512 * 1024;
@@ -229,8 +220,8 @@ pub const DEAD_SHARE_BUSY: f64 = 0.42;
 
 const _: () = assert!(GARBAGE_SHARE_TARGET < DEAD_SHARE_IDLE && DEAD_SHARE_IDLE < DEAD_SHARE_BUSY);
 
-/// Share of expired data from which a table is rewritten in any case.
-pub const EXPIRED_SHARE_CHEAP: f64 = 0.75;
+/// Share of dead data from which tables are compacted however little the rest of the tree has.
+pub const DEAD_SHARE_CHEAP: f64 = 0.75;
 
 /// Share of dead data from which a table is rewritten when space is reclaimed on request.
 pub const DEAD_SHARE_RECLAIM: f64 = 0.2;

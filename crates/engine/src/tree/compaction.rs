@@ -150,7 +150,7 @@ fn span_of(runs: &[(Height, Arc<SortedRun>)]) -> KeySpan {
 impl Shared {
     /// Runs the most urgent compaction.
     pub(crate) fn compact_once(&self) -> Result<CompactionOutcome> {
-        let concurrent = self.compaction_lock.read().ignore_poison();
+        let _concurrent = self.compaction_lock.read().ignore_poison();
         let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
         let mut versions = self.versions.lock().ignore_poison();
         let mut picker = CompactionPicker::new(&versions, &self.store.options, space);
@@ -160,20 +160,12 @@ impl Shared {
         let job = picked.map(|job| versions.start(job));
         let is_alone = versions.running().len() == 0;
         drop(versions);
-        let result = match job {
-            Some(job) => self.run_compaction(job).map(|()| true),
+        match job.map(|job| self.run_compaction(job)) {
+            Some(Ok(())) => Ok(CompactionOutcome::Done),
+            Some(Err(error)) => self.on_background_error(error),
             // The end of another compaction starts the next search.
-            None if !lacks_space || !is_alone => return Ok(CompactionOutcome::Done),
-            None => {
-                // Reclaiming takes this lock for writing.
-                drop(concurrent);
-                self.reclaim_once()
-            }
-        };
-        match result {
-            Ok(true) => Ok(CompactionOutcome::Done),
-            Ok(false) => Ok(CompactionOutcome::OutOfSpace),
-            Err(error) => self.on_background_error(error),
+            None if !lacks_space || !is_alone => Ok(CompactionOutcome::Done),
+            None => Ok(CompactionOutcome::OutOfSpace),
         }
     }
 

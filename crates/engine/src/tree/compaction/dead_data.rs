@@ -7,16 +7,16 @@
 //! | deleted and replaced pairs | [measuring](super::measure) the table above | its compaction |
 //!
 //! The last two turn separated values into the first kind. They run while the sum exceeds its
-//! share, the best ratio of freed to written bytes first.
+//! share, or where little else would be copied: the best ratio of freed to written bytes first.
 
 use std::sync::Arc;
 
 use super::range::SpanScope;
 use super::{Compaction, CompactionOutcome};
-use crate::limits::{DEAD_SHARE_BUSY, DEAD_SHARE_IDLE, EXPIRED_SHARE_CHEAP, GARBAGE_SHARE_TARGET};
+use crate::limits::{DEAD_SHARE_BUSY, DEAD_SHARE_CHEAP, DEAD_SHARE_IDLE, GARBAGE_SHARE_TARGET};
 use crate::stats::EngineStats;
 use crate::tree::error::Result;
-use crate::tree::format::table::Sstable;
+use crate::tree::format::table::{Sstable, TableTotals};
 use crate::tree::version::{Height, TreeFormat, TreeVersion};
 use crate::tree::{Options, Shared};
 
@@ -34,14 +34,28 @@ pub enum EngineLoad {
 enum Remedy {
     Rewrite,
     CompactDown,
+    /// Rewrites the tables below, in the legacy format, which cannot compact a span.
+    RewriteBelow,
 }
 
 struct Candidate<'a> {
     remedy: Remedy,
     height: Height,
     table: &'a Arc<Sstable>,
-    /// Freed bytes for each written one.
-    gain: f64,
+    freed_bytes: u64,
+    /// Totals of the tables that the remedy replaces.
+    inputs: TableTotals,
+}
+
+impl Candidate<'_> {
+    /// Returns the freed bytes for each written one.
+    fn gain(&self) -> f64 {
+        self.freed_bytes as f64 / self.inputs.bytes.max(1) as f64
+    }
+
+    fn is_cheap(&self) -> bool {
+        self.freed_bytes as f64 >= DEAD_SHARE_CHEAP * self.inputs.data_bytes() as f64
+    }
 }
 
 /// Returns the bytes that are known to be hidden, and to be expired.
@@ -66,24 +80,32 @@ impl Shared {
         let picked = picked.map(|it| (it.remedy, it.height, it.table.clone()));
         // It would keep the files that the work frees.
         drop(version);
-        if let Some((remedy, height, table)) = picked {
-            let outcome = match remedy {
-                Remedy::Rewrite => self.rewrite_if_free(height, table)?,
-                Remedy::CompactDown => {
-                    let span = table.span.clone();
-                    drop(table);
-                    self.compact_span(span, SpanScope::UpperLevels)?
-                }
-            };
-            match outcome {
-                CompactionOutcome::Done => return Ok(true),
-                CompactionOutcome::OutOfSpace if self.reclaim_instead()? => return Ok(true),
-                CompactionOutcome::OutOfSpace | CompactionOutcome::Blocked => {}
-            }
+        if let Some((remedy, height, table)) = picked
+            && self.apply_remedy(remedy, height, table)?
+        {
+            return Ok(true);
         }
         let has_measured = self.measure_next(load)?;
         // Under load there is always another table to measure, so it is one at a time.
         Ok(load == EngineLoad::Idle && (has_measured || self.rewrite_legacy_table()?))
+    }
+
+    /// Frees the dead data that a table knows of. Returns false if that is not possible now.
+    fn apply_remedy(&self, remedy: Remedy, height: Height, table: Arc<Sstable>) -> Result<bool> {
+        let outcome = match remedy {
+            Remedy::Rewrite => self.rewrite_if_free(height, table)?,
+            Remedy::CompactDown => {
+                let span = table.span.clone();
+                drop(table);
+                self.compact_span(span, SpanScope::UpperLevels)?
+            }
+            Remedy::RewriteBelow => return self.reclaim_instead(),
+        };
+        match outcome {
+            CompactionOutcome::Done => Ok(true),
+            CompactionOutcome::OutOfSpace => self.reclaim_instead(),
+            CompactionOutcome::Blocked => Ok(false),
+        }
     }
 
     /// Rewrites a table of the legacy format. The last one frees that format's block cache.
@@ -119,20 +141,18 @@ fn pick<'a>(
     // In a tiny tree a large share can be a few bytes.
     let is_due =
         dead > (share_max * stats.file_bytes as f64).max(options.small_table_bytes() as f64);
-    let expired = version.tables().filter_map(|(height, table)| {
-        let expired = table.stats.expired_bytes(now) as f64;
-        let is_cheap = expired >= EXPIRED_SHARE_CHEAP * table.totals.data_bytes() as f64;
-        let gain = expired / table.totals.bytes.max(1) as f64;
-        let candidate = Candidate { remedy: Remedy::Rewrite, height, table, gain };
-        (expired > 0.0 && (is_due || is_cheap)).then_some(candidate)
+    let expired = version.tables().map(|(height, table)| {
+        let freed_bytes = table.stats.expired_bytes(now);
+        Candidate { remedy: Remedy::Rewrite, height, table, freed_bytes, inputs: table.totals }
     });
-    let can_compact = is_due && version.format != TreeFormat::Legacy;
-    let hiding = version.tables().filter(|_| can_compact).filter_map(|(height, table)| {
-        let hidden = Some(hidden_bytes(height, table)).filter(|bytes| *bytes > 0)?;
+    let is_legacy = version.format == TreeFormat::Legacy;
+    let remedy = if is_legacy { Remedy::RewriteBelow } else { Remedy::CompactDown };
+    let hiding = version.tables().filter_map(|(height, table)| {
+        let freed_bytes = Some(hidden_bytes(height, table)).filter(|bytes| *bytes > 0)?;
         let [_, below] = version.around(height, &table.span);
-        let cost: u64 = below.chain([table]).map(|it| it.totals.bytes).sum();
-        let gain = hidden as f64 / cost.max(1) as f64;
-        Some(Candidate { remedy: Remedy::CompactDown, height, table, gain })
+        let inputs = below.chain([table]).map(|it| it.totals).sum();
+        Some(Candidate { remedy, height, table, freed_bytes, inputs })
     });
-    expired.chain(hiding).max_by(|one, other| one.gain.total_cmp(&other.gain))
+    let due = expired.chain(hiding).filter(|it| it.freed_bytes > 0 && (is_due || it.is_cheap()));
+    due.max_by(|one, other| one.gain().total_cmp(&other.gain()))
 }

@@ -3,6 +3,7 @@
 //! A writer knows the expiries of a table, but not what its entries hide: a lookup for each would
 //! slow down every flush. And an excision can only guess which part of the blob files it leaves.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use kiva_base::IgnorePoison;
 
 use super::Compaction;
 use super::dead_data::EngineLoad;
+use crate::limits::TOMBSTONES_SHARE;
 use crate::tree::Shared;
 use crate::tree::background::runtime::CompactionPacer;
 use crate::tree::error::Result;
@@ -24,15 +26,18 @@ impl Shared {
     pub(crate) fn measure_next(&self, load: EngineLoad) -> Result<bool> {
         let version = self.views.current().version.clone();
         let has_expiries = self.store.options.now().is_some();
-        let mut due = version.tables().filter(|(height, table)| {
+        let due = version.tables().filter(|(height, table)| {
             table.stats.are_blobs_estimated
                 || has_expiries && table.stats.expiries.is_none()
                 || needs_hidden_bytes(&version, *height, table, load)
         });
+        // Under load only some get their turn.
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|(_, table)| Reverse(table.totals.tombstones));
         // A running compaction is about to replace its tables.
         let as_job = |(height, table)| Compaction::rewrite(&version, height, table);
         let is_free = |job: &Compaction| self.versions.lock().ignore_poison().is_free(job);
-        let Some(job) = due.by_ref().map(as_job).find(is_free) else { return Ok(false) };
+        let Some(job) = due.into_iter().map(as_job).find(is_free) else { return Ok(false) };
         let height = job.output;
         let table = job.tables().next().expect("a rewrite has a table");
         let measured = self.measure(&job, table)?;
@@ -114,8 +119,11 @@ fn needs_hidden_bytes(
     let [_, mut below] = version.around(height, &table.span);
     match load {
         EngineLoad::Idle => has_tombstones || below.next().is_some(),
-        // Most tables are soon replaced. Only with separated values can a small part of the writes
-        // delete a large part of the data.
-        EngineLoad::Busy => has_tombstones && below.any(|it| it.totals.blob_bytes > 0),
+        // Most tables are soon replaced. A small part of the writes deletes a large part of the
+        // data only with many tombstones, or with separated values.
+        EngineLoad::Busy => {
+            let are_many = table.totals.tombstones >= table.totals.entries / TOMBSTONES_SHARE;
+            has_tombstones && (are_many || below.any(|it| it.totals.blob_bytes > 0))
+        }
     }
 }

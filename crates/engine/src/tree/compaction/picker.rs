@@ -7,8 +7,7 @@
 //! A compaction takes one table and those that it overlaps below. Only L0 is taken whole: into the
 //! first level, or, where that is large or busy, into a new level above it.
 //!
-//! After many deletes and few writes no level fills up. So a family in which every fourth entry is
-//! a tombstone is compacted into its last level, where tombstones are dropped.
+//! After many deletes and few writes no level fills up. That is left to [`super::dead_data`].
 
 use std::sync::Arc;
 
@@ -16,8 +15,7 @@ use super::{Compaction, CompactionKind, run_of, span_of};
 use crate::limits::{
     DEBT_MEMTABLES_MIN, GARBAGE_SHARE_TARGET, GARBAGE_SHARE_URGENT, L0_OVERLAP_FACTOR,
     L0_RUNS_SLOWDOWN, L0_RUNS_TRIGGER, L0_RUNS_URGENT, LEVEL_RATIO, PICK_CANDIDATES,
-    POINTER_LEVEL_FACTOR, PRESSURE_URGENT, TOMBSTONES_HIDDEN_BYTES_MIN, TOMBSTONES_MIN,
-    TOMBSTONES_SHARE,
+    POINTER_LEVEL_FACTOR, PRESSURE_URGENT,
 };
 use crate::tree::Options;
 use crate::tree::format::table::TableTotals;
@@ -117,16 +115,14 @@ impl<'a> CompactionPicker<'a> {
         let mut due = vec![(garbage, DueCompaction::Garbage)];
         for (family, levels) in self.versions.current.families.iter().enumerate() {
             let runs = levels.l0().len();
-            // Tombstones end only in the last level. With many of them, all above it is due.
-            let is_heavy = is_tombstone_heavy(levels);
             if runs >= L0_RUNS_URGENT {
                 due.push((f64::INFINITY, DueCompaction::Level(family, L0)));
-            } else if runs >= L0_RUNS_TRIGGER || is_heavy && runs > 0 {
+            } else if runs >= L0_RUNS_TRIGGER {
                 due.push((runs as f64 / L0_RUNS_TRIGGER as f64, DueCompaction::Level(family, L0)));
             }
             for height in 1..L0 {
                 let bytes = data_bytes(levels, height);
-                if bytes > if is_heavy { 0 } else { target_bytes(levels, height) } {
+                if bytes > target_bytes(levels, height) {
                     // Relative to the actual size of the next level: the cheapest comes first.
                     let share = data_bytes(levels, height - 1) / ratio(levels, height) + 1;
                     due.push((bytes as f64 / share as f64, DueCompaction::Level(family, height)));
@@ -271,23 +267,6 @@ fn ratio(levels: &Levels, height: Height) -> u64 {
 
 fn target_bytes(levels: &Levels, height: Height) -> u64 {
     (1..=height).fold(data_bytes(levels, 0), |below, height| below / ratio(levels, height))
-}
-
-/// Returns true if many tombstones have not yet met the pairs that they hide.
-pub(super) fn is_tombstone_heavy(levels: &Levels) -> bool {
-    // Those in the last level have nothing below them to hide.
-    let tombstones = levels.split(1)[0].iter().map(|(_, run)| run.totals.tombstones).sum();
-    let all = levels.totals();
-    justifies_compaction(tombstones, all.entries, all.data_bytes())
-}
-
-/// Returns true if `tombstones` justify a compaction among this many entries and bytes.
-fn justifies_compaction(tombstones: u64, entries: u64, bytes: u64) -> bool {
-    let others = entries.saturating_sub(tombstones).max(1);
-    // Assumes that each tombstone hides a pair of average size.
-    let hidden = bytes / others * tombstones.min(others);
-    let is_much = tombstones >= TOMBSTONES_MIN || hidden >= TOMBSTONES_HIDDEN_BYTES_MIN;
-    is_much && tombstones >= entries / TOMBSTONES_SHARE
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use kiva_base::IgnorePoison;
 use super::Compaction;
 use super::dead_data::EngineLoad;
 use super::merge::open_inputs;
-use super::picker::{CompactionPicker, is_tombstone_heavy};
+use super::picker::CompactionPicker;
 use crate::limits::{
     DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX,
     RECLAIM_SPACE_SHARE,
@@ -42,13 +42,7 @@ impl Shared {
         Ok(self.freed_since(before.max(flushed)))
     }
 
-    /// Does the work of [`Self::reclaim_instead`] if there are many tombstones.
-    pub(super) fn reclaim_once(&self) -> Result<bool> {
-        let is_heavy = self.views.current().version.families.iter().any(is_tombstone_heavy);
-        Ok(is_heavy && self.reclaim_instead()?)
-    }
-
-    /// Rewrites sparse tables where their merge does not fit, and returns whether that freed space.
+    /// Rewrites sparse tables where their merge cannot run, and returns whether that freed space.
     /// It reads tables, so it is tried once per version.
     pub(super) fn reclaim_instead(&self) -> Result<bool> {
         let generation = self.background.generation();

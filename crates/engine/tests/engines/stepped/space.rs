@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use kiva_base::{ClusterVersion, split_mix};
-use kiva_engine::tree::Compression;
+use kiva_engine::tree::{Compression, EngineLoad};
 
 use super::*;
 
@@ -174,6 +175,39 @@ fn expired_values_with_ascending_keys_leave_also_after_a_restart() {
             aging.set_time(now);
             aging.check_idle(&format!("{size} bytes at {now}"));
         }
+    }
+}
+
+/// Returns the size of the files after these deletes, with an engine that stays busy.
+fn size_under_load(tree: &SteppedTree, deleted: impl Iterator<Item = u32>) -> u64 {
+    tree.flush(|batch| {
+        for number in deleted {
+            batch.delete(Cf::Default, &key(number));
+        }
+    });
+    for _ in 0..10 {
+        tree.step(TreeStep::Maintain(EngineLoad::Busy, Duration::ZERO));
+    }
+    tree.engine.stats().file_bytes
+}
+
+#[test]
+fn a_busy_engine_frees_a_deleted_stretch_beside_much_live_data() {
+    let tree = SteppedTree::new(options());
+    tree.ingest(&pairs(0..20_000, 200));
+    let before = tree.engine.stats().file_bytes;
+    let after = size_under_load(&tree, 0..4_000);
+    assert!(after < before * 85 / 100, "{after} of {before}");
+}
+
+#[test]
+fn a_busy_engine_frees_scattered_deletes_in_either_format() {
+    for tree in [SteppedTree::new(options()), SteppedTree::legacy(options())] {
+        tree.ingest(&pairs(0..5_000, 200));
+        let before = tree.engine.stats().file_bytes;
+        let after = size_under_load(&tree, (0..5_000).filter(|number| number % 3 > 0));
+        assert!(after < before * 2 / 3, "{after} of {before}");
+        assert_eq!(tree.scan(), pairs((0..5_000).step_by(3), 200));
     }
 }
 

@@ -73,22 +73,6 @@ fn threads_join_as_the_debt_grows_and_one_is_kept_for_l0() {
     assert_eq!(running, [2, 8, 15]);
 }
 
-#[test]
-fn a_few_tombstones_justify_a_compaction_if_they_hide_many_bytes() {
-    for (tombstones, pairs, bytes, wanted) in [
-        (10_000, 40_000, MIB, true),
-        (10_000, 50_000, MIB, false),
-        (9_999, 20_000, MIB, false),
-        (128, 256, 8 * MIB, true),
-        (128, 256, 3 * MIB, false),
-        (128, 1_000, 1_000 * MIB, false),
-        (0, 0, 0, false),
-    ] {
-        let got = justifies_compaction(tombstones, pairs, bytes);
-        assert_eq!(got, wanted, "{tombstones} {pairs} {bytes}");
-    }
-}
-
 /// Also prints the time for the bookkeeping of a compaction, at 100 GiB and at 2 TiB.
 #[test]
 fn a_compaction_stays_small_in_a_tree_of_any_size() {
