@@ -17,6 +17,13 @@ pub const SEGMENT_SIZE_MIN: u64 = 4096;
 /// creating a file when two segments are freed in a row.
 pub const SEGMENTS_PREPARED_MAX: usize = 2;
 
+/// Zeros that are written ahead of the records in a new segment: a millisecond on a slow disk.
+pub const ZERO_FILL_BYTES: u64 = 128 * 1024;
+
+/// Least records that these zeros must serve. For larger ones, writing all bytes twice costs more
+/// than it saves.
+pub const ZERO_FILL_RECORDS_MIN: u64 = 4;
+
 /// Largest log batch in bytes. Sizes and offsets in a segment have 30 and 32 bits; this is far more
 /// than one iteration produces.
 pub const LOG_BATCH_SIZE_MAX: usize = (1 << 30) - 1;

@@ -136,7 +136,7 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
             continue;
         }
         file.read_at(0, &mut head)?;
-        let prepared = PreparedSegment { number, file, size };
+        let prepared = PreparedSegment { number, file, size, is_new: false };
         let header = match SegmentHeader::decode(&head) {
             DecodedHeader::Newer(format) => {
                 return Err(LogOpenError::NewerFormat { file: name, format });
@@ -188,8 +188,7 @@ impl SegmentFile {
 
     /// Converts to a segment of the log.
     fn segment(&self, end: usize) -> Segment {
-        let PreparedSegment { number, ref file, size } = self.prepared;
-        let prepared = PreparedSegment { number, file: Arc::clone(file), size };
+        let prepared = PreparedSegment { file: Arc::clone(&self.prepared.file), ..self.prepared };
         Segment::new(prepared, self.base(), end as u64)
     }
 }
@@ -304,6 +303,7 @@ fn build_shared(
         segment: Arc::clone(&segments[last_number]),
         handles: segment::sync_handles(&*disk, *last_number)?,
         offset: found.end as u64,
+        zeros_end: 0,
         incarnation: incarnation + 1,
         footer,
         is_sealed: last.scan.is_sealed,

@@ -27,6 +27,8 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn DiskFile>,
     /// File size in bytes.
     pub(crate) size: u64,
+    /// See [`PreparedSegment::is_new`].
+    pub(crate) is_new: bool,
     /// Log position of the first byte.
     pub(crate) base: u64,
     /// Bytes written.
@@ -37,8 +39,16 @@ pub(crate) struct Segment {
 
 impl Segment {
     pub(crate) fn new(prepared: PreparedSegment, base: u64, used: u64) -> Self {
-        let PreparedSegment { number, file, size } = prepared;
-        Self { number, file, size, base, used: AtomicU64::new(used), live: AtomicI64::new(0) }
+        let PreparedSegment { number, file, size, is_new } = prepared;
+        Self {
+            number,
+            file,
+            size,
+            is_new,
+            base,
+            used: AtomicU64::new(used),
+            live: AtomicI64::new(0),
+        }
     }
 
     pub(crate) fn live(&self) -> u64 {
@@ -62,6 +72,8 @@ pub(crate) struct PreparedSegment {
     pub(crate) number: u32,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) size: u64,
+    /// True if this process has created the file, so that its blocks are only reserved.
+    pub(crate) is_new: bool,
 }
 
 /// Prepared segment files. Their numbers follow that of the segment being written.
@@ -89,7 +101,7 @@ pub(crate) fn create(disk: &dyn Disk, number: u32, size: u64) -> io::Result<Prep
     let file = disk.open(&name, OpenMode::New)?;
     let made = file.allocate(size).and_then(|()| file.sync()).and_then(|()| disk.sync_directory());
     match made {
-        Ok(()) => Ok(PreparedSegment { number, file, size }),
+        Ok(()) => Ok(PreparedSegment { number, file, size, is_new: true }),
         Err(error) => {
             // A leftover file would block the next attempt. The first error is returned.
             let _ = disk.remove(&name);
@@ -107,5 +119,10 @@ pub(crate) fn recycle(
 ) -> io::Result<PreparedSegment> {
     disk.rename(&file_name(segment.number), &file_name(number))?;
     disk.sync_directory()?;
-    Ok(PreparedSegment { number, file: Arc::clone(&segment.file), size: segment.size })
+    Ok(PreparedSegment {
+        number,
+        file: Arc::clone(&segment.file),
+        size: segment.size,
+        is_new: false,
+    })
 }

@@ -15,7 +15,9 @@ use crate::format::{
     Trailer,
 };
 use crate::index::PayloadCursor;
-use crate::limits::{LOG_BATCH_SIZE_MAX, WRITE_BUFFER_BYTES_MAX};
+use crate::limits::{
+    LOG_BATCH_SIZE_MAX, WRITE_BUFFER_BYTES_MAX, ZERO_FILL_BYTES, ZERO_FILL_RECORDS_MIN,
+};
 use crate::segment::{self, PreparedSegment, Segment, SyncHandles};
 use crate::shared::{LogCounters, Shared};
 use crate::{LogWriteError, Position, UnsyncedWrite};
@@ -31,6 +33,8 @@ pub(crate) struct SegmentWriter {
     pub(crate) handles: SyncHandles,
     /// Offset of the next record.
     pub(crate) offset: u64,
+    /// Offset up to which zeros were written ahead of the records.
+    pub(crate) zeros_end: u64,
     /// Number of times the log was opened.
     pub(crate) incarnation: u32,
     /// Contents of the segment's footer so far.
@@ -66,6 +70,20 @@ impl SegmentWriter {
         let footer = footer_size(self.footer.len() + FOOTER_ENTRY + directory);
         let end = self.offset + (size + footer) as u64;
         !self.is_sealed && end <= self.segment.trailer()
+    }
+
+    /// Appends zeros to a small record in the buffer that reaches blocks which were never written.
+    /// A sync of such a block also has to write the file's metadata, and takes twice as long. The
+    /// zeros spare the next records that.
+    fn fill_ahead(&mut self) {
+        let size = self.buffer.len() as u64;
+        // In proportion for the small segments of tests.
+        let step = ZERO_FILL_BYTES.min(self.segment.size / 8);
+        let end = self.offset + size;
+        if self.segment.is_new && end > self.zeros_end && size <= step / ZERO_FILL_RECORDS_MIN {
+            self.zeros_end = (end + step).min(self.segment.trailer());
+            self.buffer.resize((self.zeros_end - self.offset) as usize, 0);
+        }
     }
 
     /// Encodes a record into the buffer, for the end of the log.
@@ -165,6 +183,7 @@ impl Shared {
     ) -> Result<u64, LogWriteError> {
         let synced = self.durable().0;
         let header = writer.encode(RecordKind::Batch, synced, directory, batch);
+        writer.fill_ahead();
         let offset = writer.offset;
         self.write_at(&writer.segment, offset, &writer.buffer)?;
         // One large batch must not keep its memory for ever.
@@ -276,6 +295,7 @@ impl Shared {
         writer.segment = segment;
         writer.handles = handles;
         writer.offset = SEGMENT_HEADER as u64;
+        writer.zeros_end = 0;
         writer.footer.clear();
         writer.is_sealed = false;
         Ok(())

@@ -12,7 +12,9 @@ use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, ope
 use super::{region, write};
 use crate::batch::RewrittenState;
 use crate::disk::{Disk, DiskFile, DiskOperation, FileName, MemoryDisk, OpenMode, Space};
-use crate::limits::{LOG_BATCH_SIZE_MAX, LOG_REWRITE_READ_PARTS, WRITE_BUFFER_BYTES_MAX};
+use crate::limits::{
+    LOG_BATCH_SIZE_MAX, LOG_REWRITE_READ_PARTS, WRITE_BUFFER_BYTES_MAX, ZERO_FILL_BYTES,
+};
 use crate::writer::AppendOutcome;
 use crate::{Log, LogBatch, LogWriteError, Options};
 
@@ -53,6 +55,30 @@ fn one_sync_covers_all_that_was_written_before_it() {
     }
     assert_eq!(disk.counters().syncs, syncs + 1);
     assert!((1..=10).all(|of| log.region(region(of)).last() == id(1, 1)));
+}
+
+/// Appends an entry, and returns the bytes that were written beyond its record.
+fn zeros_ahead(disk: &MemoryDisk, log: &Log, index: u64, size: usize) -> u64 {
+    let excess = || disk.counters().written_bytes - log.position().0;
+    let before = excess();
+    append(log, 1, &entries(1, index..index + 1, size));
+    excess() - before
+}
+
+#[test]
+fn zeros_precede_small_records_in_a_new_segment_only() {
+    let disk = MemoryDisk::new();
+    let options = Options { segment_size: 16 * ZERO_FILL_BYTES };
+    let log = open_with(&disk, options).log;
+    let sizes = [200_000, 200_000, 100, 100];
+    let zeros = (1..).zip(sizes).map(|(index, size)| zeros_ahead(&disk, &log, index, size));
+    assert_eq!(Vec::from_iter(zeros), [0, 0, ZERO_FILL_BYTES, 0]);
+    let written = all(&log, 1);
+    drop(log);
+
+    let log = open_with(&disk, options).log;
+    assert_eq!(all(&log, 1), written);
+    assert_eq!([zeros_ahead(&disk, &log, 5, 200_000), zeros_ahead(&disk, &log, 6, 100)], [0, 0]);
 }
 
 /// Covers OPT-group-sync.
