@@ -13,8 +13,8 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::{Service, StdError};
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::{Code, Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
 
+use crate::codec::StreamCodec;
 use crate::frame::{self, MethodMessage, SliceDecoder};
 
 /// Channel to a server.
@@ -118,10 +118,10 @@ impl<T: HttpTransport> Calls<T> {
     ) -> Result<Response<Streaming<R>>, Status>
     where
         M: Message + 'static,
-        R: Message + Default + 'static,
+        R: MethodMessage,
     {
         let path = PathAndQuery::from_static(path);
-        let codec = ProstCodec::<M, R>::default();
+        let codec = StreamCodec::new();
         self.grpc().await?.server_streaming(request, path, codec).await
     }
 
@@ -133,10 +133,10 @@ impl<T: HttpTransport> Calls<T> {
     ) -> Result<Response<R>, Status>
     where
         S: Stream<Item: Message + 'static> + Send + 'static,
-        R: Message + Default + 'static,
+        R: MethodMessage,
     {
         let path = PathAndQuery::from_static(path);
-        let codec = ProstCodec::default();
+        let codec = StreamCodec::new();
         self.grpc().await?.client_streaming(request, path, codec).await
     }
 
@@ -148,10 +148,10 @@ impl<T: HttpTransport> Calls<T> {
     ) -> Result<Response<Streaming<R>>, Status>
     where
         S: Stream<Item: Message + 'static> + Send + 'static,
-        R: Message + Default + 'static,
+        R: MethodMessage,
     {
         let path = PathAndQuery::from_static(path);
-        let codec = ProstCodec::default();
+        let codec = StreamCodec::new();
         self.grpc().await?.streaming(request, path, codec).await
     }
 }

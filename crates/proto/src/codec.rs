@@ -5,9 +5,10 @@
 use std::marker::PhantomData;
 
 use bytes::Buf;
-use prost::decode_length_delimiter;
+use prost::{Message, decode_length_delimiter};
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic_prost::ProstEncoder;
 
 use crate::frame::MethodMessage;
 
@@ -93,7 +94,32 @@ pub fn check(request: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// Decoder of the requests of a stream.
+/// Codec of a client's stream, which sends `M` and receives `R`.
+pub(crate) struct StreamCodec<M, R>(PhantomData<(M, R)>);
+
+impl<M, R> StreamCodec<M, R> {
+    pub(crate) fn new() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<M: Message + 'static, R: MethodMessage> Codec for StreamCodec<M, R> {
+    type Encode = M;
+    type Decode = R;
+    type Encoder = ProstEncoder<M>;
+    type Decoder = MessageDecoder<R>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstEncoder::new(BufferSettings::default())
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        MessageDecoder::default()
+    }
+}
+
+/// Decoder of the messages of a stream. It takes each out of tonic's buffer first, from which every
+/// field would cost several calls.
 #[derive(Debug)]
 pub(crate) struct MessageDecoder<M>(PhantomData<M>);
 

@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use prost::Message;
@@ -50,11 +50,12 @@ pub(crate) use method_message;
 pub(crate) fn encode(message: &impl Message, limit: Option<usize>) -> Result<Bytes, Status> {
     let size = message.encoded_len();
     let mut frame = with_header(size, limit)?;
-    message.encode(&mut frame).expect("the buffer grows");
-    Ok(frame.freeze())
+    // `encode` would measure the message once more.
+    message.encode_raw(&mut frame);
+    Ok(frame.into())
 }
 
-fn with_header(size: usize, limit: Option<usize>) -> Result<BytesMut, Status> {
+fn with_header(size: usize, limit: Option<usize>) -> Result<Vec<u8>, Status> {
     if let Some(limit) = limit.filter(|&limit| size > limit) {
         return Err(Status::out_of_range(format!(
             "Error, encoded message length too large: found {size} bytes, the limit is: {limit} \
@@ -66,7 +67,8 @@ fn with_header(size: usize, limit: Option<usize>) -> Result<BytesMut, Status> {
             "Cannot return body with more than 4GB of data but got {size} bytes"
         ))
     })?;
-    let mut frame = BytesMut::with_capacity(HEADER_SIZE + size);
+    // No `BytesMut`, which takes a call for each byte of a varint.
+    let mut frame = Vec::with_capacity(HEADER_SIZE + size);
     frame.put_u8(0);
     frame.put_u32(encoded);
     Ok(frame)
