@@ -64,7 +64,7 @@ pub use compaction_filter::{
 };
 pub use ingestion::Ingestion;
 pub use kiva_base::Order;
-pub use non_blocking::without_disk_reads;
+pub use non_blocking::{within_steps, without_disk_reads};
 pub use size::Size;
 
 /// Ordered local key-value storage with column families.

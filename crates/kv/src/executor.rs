@@ -43,7 +43,7 @@ use kiva_base::{
     Clock, ClusterVersion, Feature, Key, KeyRange, Moment, Region, RegionError, RegionId,
     Timestamp, codec, error,
 };
-use kiva_engine::without_disk_reads;
+use kiva_engine::within_steps;
 use kiva_raftstore::load::Access;
 use kiva_raftstore::router::{ReadView, Replica, Router};
 use kiva_txn::flaw::{self, TxnFlaw};
@@ -59,7 +59,7 @@ use crate::error::{Error, Failure};
 use crate::flashback;
 use crate::future_ts::{FutureTsCheck, TimestampSource};
 use crate::latch::Latches;
-use crate::limits::COMMIT_WAIT_MAX;
+use crate::limits::{COMMIT_WAIT_MAX, SHORT_READ_STEPS_MAX};
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
@@ -398,7 +398,7 @@ impl Executor {
         if !command.is_long() {
             timer.enter_stage(CommandStage::Execute);
             let view = self.shared.region_view(&view, rules);
-            match without_disk_reads(|| read_within_limit(&command, &view)) {
+            match within_steps(SHORT_READ_STEPS_MAX, || read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
                     if stats.met_lock {
                         self.shared.report_locks(&command, &reply);

@@ -38,9 +38,12 @@ pub const DELETE_RANGE_KEYS_MAX: usize = 10_000;
 /// part.
 pub const DELETE_RANGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Largest batch get that is executed on the thread of its connection. A larger one takes as long
-/// as a scan and would delay other requests.
+/// Most pairs of a batch get or a scan that is executed on the thread of its connection. A larger
+/// one would delay other requests, and leave the other cores unused.
 pub const SHORT_BATCH_MAX: usize = 16;
+
+/// Entries, live or dead, after which such a read starts over on the pool: some 200 microseconds.
+pub(crate) const SHORT_READ_STEPS_MAX: u64 = 2048;
 
 /// Longest and default wait for a pessimistic lock. The response must arrive before the client
 /// times out, which some do after two seconds.

@@ -510,7 +510,11 @@ impl ReadCommand for Scan {
     }
 
     fn is_long(&self) -> bool {
-        true
+        self.limit > SHORT_BATCH_MAX
+    }
+
+    fn class(&self) -> AdmissionClass {
+        AdmissionClass::LongRead
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error> {

@@ -13,11 +13,12 @@ use super::family::family;
 use super::layout::StoredScan;
 use super::pair_stats;
 use super::value::RawValue;
+use crate::admission::AdmissionClass;
 use crate::command::{
     Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
 };
 use crate::error::{Error, Refusal};
-use crate::limits::RAW_SNAPSHOT_PAGE_SIZE;
+use crate::limits::{RAW_SNAPSHOT_PAGE_SIZE, SHORT_BATCH_MAX};
 use crate::metrics::CommandKind;
 
 impl Command for RawScan {
@@ -40,7 +41,11 @@ impl Command for RawScan {
 
 impl ReadCommand for RawScan {
     fn is_long(&self) -> bool {
-        true
+        self.limit > SHORT_BATCH_MAX
+    }
+
+    fn class(&self) -> AdmissionClass {
+        AdmissionClass::LongRead
     }
 
     fn stats(pairs: &Vec<RawPair>) -> ReadStats {

@@ -12,7 +12,7 @@ use kiva_base::byte_queue::MEMORY_STALL_MAX;
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
 use kiva_kv::admission::AdmissionClass;
-use kiva_kv::limits::LONG_READS_MAX;
+use kiva_kv::limits::{LONG_READS_MAX, SHORT_BATCH_MAX};
 use kiva_kv::{
     ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options, WaitPolicy,
 };
@@ -81,11 +81,24 @@ fn ctx_with_deadline(store: &Store) -> CommandContext {
 }
 
 #[test]
+fn a_scan_for_a_few_pairs_needs_no_thread_of_the_pool() {
+    let store = Store::new();
+    store.put("k", "value");
+    let (executor, _pool) = executor_with_manual_pool(&store, Options::new(7));
+    for (limit, is_inline) in [(SHORT_BATCH_MAX, true), (SHORT_BATCH_MAX + 1, false)] {
+        let raw = poll(pin!(executor.read(&store.ctx, scan("", "", limit))));
+        assert_eq!(raw.map(|pairs| pairs.expect("a read").len()), is_inline.then_some(1));
+        let request = Scan { limit, version: Timestamp::MAX, ..Scan::default() };
+        assert_eq!(poll(pin!(executor.read(&store.ctx, request))).is_some(), is_inline);
+    }
+}
+
+#[test]
 fn long_reads_above_the_limit_are_rejected_and_others_are_not() {
     let store = Store::new();
     store.put("k", "value");
     let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
-    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 100)));
     let mut waiting: Vec<_> = (0..LONG_READS_MAX).map(|_| read()).collect();
     assert!(waiting.iter_mut().all(|read| poll(read.as_mut()).is_none()));
 
@@ -109,7 +122,7 @@ fn long_reads_wait_in_order_for_the_memory_of_unsent_results() {
     store.put("k", "value");
     let (executor, pool) =
         executor_with_manual_pool(&store, Options { read_memory_max: 6, ..Options::new(7) });
-    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 100)));
     let mut reads = VecDeque::from([read(), read(), read()]);
     while !reads.is_empty() {
         assert!(reads.iter_mut().all(|read| poll(read.as_mut()).is_none()));
@@ -128,8 +141,8 @@ fn a_wait_for_memory_ends_with_a_stall_or_its_deadline() {
     let (executor, _) = executor_with_manual_pool(&store, Options::new(7));
     let _unread = executor.admission().track(AdmissionClass::LongRead, 1 << 30);
     let ctx = ctx_with_deadline(&store);
-    let mut hurried = pin!(executor.read(&ctx, scan("", "", 10)));
-    let mut patient = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    let mut hurried = pin!(executor.read(&ctx, scan("", "", 100)));
+    let mut patient = pin!(executor.read(&store.ctx, scan("", "", 100)));
     assert!(poll(hurried.as_mut()).is_none() && poll(patient.as_mut()).is_none());
     store.clock.advance(MEMORY_STALL_MAX * 3 / 4);
     assert_eq!(busy_reason(block_on(hurried)), DEADLINE_EXCEEDED);
@@ -372,8 +385,8 @@ fn a_queued_long_read_is_cancelled_by_its_deadline_or_a_disconnect() {
     store.put("k", "value");
     let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
     let ctx = ctx_with_deadline(&store);
-    let mut expired = pin!(executor.read(&ctx, scan("", "", 10)));
-    let mut disconnected = Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    let mut expired = pin!(executor.read(&ctx, scan("", "", 100)));
+    let mut disconnected = Box::pin(executor.read(&store.ctx, scan("", "", 100)));
     assert!(poll(expired.as_mut()).is_none() && poll(disconnected.as_mut()).is_none());
     drop(disconnected);
     store.clock.advance(Duration::from_secs(2));
@@ -388,10 +401,10 @@ fn slow_commands_are_counted() {
     store.put("k", "value");
     let options = Options { slow_query_threshold: Some(SLOW_FROM), ..Options::new(7) };
     let (executor, pool) = executor_with_manual_pool(&store, options);
-    let mut slow = [(); 2].map(|()| Box::pin(executor.read(&store.ctx, scan("", "", 10))));
+    let mut slow = [(); 2].map(|()| Box::pin(executor.read(&store.ctx, scan("", "", 100))));
     assert!(slow.iter_mut().all(|read| poll(read.as_mut()).is_none()));
     store.clock.advance(Duration::from_secs(2));
-    let mut quick = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    let mut quick = pin!(executor.read(&store.ctx, scan("", "", 100)));
     assert!(poll(quick.as_mut()).is_none());
     pool.release();
     for read in slow {
@@ -418,10 +431,10 @@ fn totals_have_the_stages_and_refusals_of_all_threads() {
     assert!(store.executor.router().timings().log_sync.snapshot().count() > 0);
 
     let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
-    let mut queued = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    let mut queued = pin!(executor.read(&store.ctx, scan("", "", 100)));
     assert!(poll(queued.as_mut()).is_none());
     let misrouted = kiva_kv::CommandContext { region: 99, ..store.ctx.clone() };
-    assert!(block_on(executor.read(&misrouted, scan("", "", 10))).is_err());
+    assert!(block_on(executor.read(&misrouted, scan("", "", 100))).is_err());
     store.clock.advance(Duration::from_millis(30));
     pool.release();
     block_on(queued).expect("a read");

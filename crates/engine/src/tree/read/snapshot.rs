@@ -17,7 +17,7 @@ use crate::tree::format::bloom::{KeyHash, prefix};
 use crate::tree::format::table::{ScanState, TableCursor};
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
-use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter};
+use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter, non_blocking};
 
 pub(crate) struct TreeSnapshot {
     view: LocalVersion,
@@ -193,6 +193,7 @@ impl TreeIter {
         }
         loop {
             while let Some(mut entry) = self.entries.next()? {
+                non_blocking::count_step()?;
                 if let Some(found) = read(&mut entry)? {
                     let mut key = entry.cursor.shared_key();
                     key.advance(1);

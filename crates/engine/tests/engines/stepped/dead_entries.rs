@@ -1,7 +1,7 @@
 //! Scans cost about what they return, however many dead entries have piled up before them.
 
-use kiva_engine::ValueFilter;
 use kiva_engine::limits::DEAD_STEPS_MAX;
+use kiva_engine::{ValueFilter, within_steps};
 
 use super::*;
 
@@ -39,6 +39,22 @@ fn the_head_of_a_queue_gets_fast_again_beside_much_other_data() {
     assert!(first == key(QUEUE + PASSED) && fast <= 4, "{fast} blocks, {slow} before");
     let written = tree.engine.stats().written_bytes.iter().sum::<u64>() - written;
     assert!(written < 500_000, "the other data is left alone: {written}");
+}
+
+#[test]
+fn a_read_with_limited_steps_gives_up_among_tombstones() {
+    let tree = SteppedTree::new(options());
+    tree.write(|batch| {
+        for number in 0..99 {
+            batch.delete(Cf::Default, &key(number));
+        }
+        batch.put(Cf::Default, &key(99), b"value");
+    });
+    let view = tree.engine.snapshot();
+    let finds =
+        || matches!(view.iter(Cf::Default, &KeyRange::ALL, Order::Forward).next(), Ok(Some(_)));
+    assert_eq!([100, 99].map(|steps| within_steps(steps, finds)), [Some(true), None]);
+    assert!(finds(), "the limit has ended with its read");
 }
 
 #[test]
