@@ -64,9 +64,6 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
         TxnFlaw::CommitTsBeforeMaxTsSync => {
             Some(&[Gets, Puts, OnePhase, AsyncCommit, RustClient, SlowTxns, SchedulerOutages])
         }
-        TxnFlaw::ImportNotedByCaller => {
-            Some(&[Gets, Puts, Serializable, OnePhase, Imports, Disconnects])
-        }
         TxnFlaw::RollbackReplacesRecord => Some(&[
             Gets,
             Puts,
@@ -145,6 +142,8 @@ fn every_seeded_bug_of_transactions_is_found() {
         TxnFlaw::FallbackIgnoresAsyncLocks,
         // It needs tables with whole blocks of deleted keys.
         TxnFlaw::ScanSkipsLaterDeletes,
+        // It needs an import that loses its client between a read of its keys and their validation.
+        TxnFlaw::ImportNotedByCaller,
     ];
     let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
