@@ -38,6 +38,7 @@ use crate::limits::{
     ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, SHORT_BATCH_MAX, check_value,
 };
 use crate::metrics::{CommandKind, CommandStage};
+use crate::slow_query_log::CommandTimer;
 use crate::txn::lock_of;
 use crate::wait_policy::WaitPolicy;
 
@@ -88,10 +89,9 @@ impl Executor {
             return Ok(Ok(Timestamp::ZERO));
         }
         let shared = &*self.shared;
+        let mut timer = shared.slow_log.time(ctx, &request, CommandStage::Latches);
         let mut waiter = WriteWaiter::new(shared, ctx, WaitPolicy::DEFAULT);
         if shared.concurrency.wait_table().has_reservations() {
-            // Its batch has another timer.
-            let mut timer = shared.slow_log.time(ctx, &request, CommandStage::Latches);
             Box::pin(waiter.pass_claims(WrittenKeys::of(&request)?, &mut timer)).await?;
         }
         let size = size_of_request(&request);
@@ -104,11 +104,12 @@ impl Executor {
         shared.concurrency.future_ts().check_stored(request.stored_ts()).await?;
         let until = waiter.deadline();
         loop {
-            let reply = self.commit_in_batch(ctx, request.clone()).await?;
-            if let Err(KeyError::Locked(lock)) = &reply
-                && Box::pin(self.wait_for_unlock(ctx, request.start_ts, &lock.key, until)).await?
-            {
-                continue;
+            let reply = self.commit_in_batch(ctx, request.clone(), &mut timer).await?;
+            if let Err(KeyError::Locked(lock)) = &reply {
+                let txn = request.start_ts;
+                if Box::pin(self.wait_for_unlock(ctx, txn, &lock.key, until, &mut timer)).await? {
+                    continue;
+                }
             }
             let commit_ts = reply.as_ref().copied().unwrap_or_default();
             shared.with_commit_wait(ctx, commit_ts, ready(Ok(()))).await?;
@@ -116,7 +117,14 @@ impl Executor {
         }
     }
 
-    async fn commit_in_batch(&self, ctx: &CommandContext, request: AtomicCommit) -> CommitReply {
+    async fn commit_in_batch(
+        &self,
+        ctx: &CommandContext,
+        request: AtomicCommit,
+        timer: &mut CommandTimer<'_>,
+    ) -> CommitReply {
+        // A batch that another caller runs spends most of its time there.
+        timer.enter_stage(CommandStage::Replication);
         let queues = &self.shared.atomic_queues;
         let mut pending = queues.join(queue_name(ctx), request);
         let gate = queues.gates.acquire(LatchScope::Keys(std::slice::from_ref(&pending.name)));
@@ -131,21 +139,26 @@ impl Executor {
                     // The caller that has taken this request is being dropped.
                     break (&mut pending.receiver).await;
                 }
-                Box::pin(self.commit_batch(ctx, batch)).await;
+                Box::pin(self.commit_batch(ctx, batch, timer)).await;
             },
         };
         pending.is_received = true;
         received.unwrap_or(Err(Error::Unknown))
     }
 
-    async fn commit_batch(&self, ctx: &CommandContext, queued: Vec<QueuedCommit>) {
+    async fn commit_batch(
+        &self,
+        ctx: &CommandContext,
+        queued: Vec<QueuedCommit>,
+        timer: &mut CommandTimer<'_>,
+    ) {
         let (requests, callers): (Vec<_>, Vec<_>) =
             queued.into_iter().map(|it| (it.request, it.reply)).unzip();
         // The deadline of one caller must not fail the others, and each does its own commit wait.
         let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
         let batch = AtomicBatch { requests, may_commit: true };
         // A caller may have disconnected, so sending may fail.
-        match self.execute_write(&ctx, batch, WaitPolicy::DEFAULT).await {
+        match self.execute_write(&ctx, batch, WaitPolicy::DEFAULT, timer).await {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
                     let _ = caller.send(Ok(reply));
@@ -256,10 +269,6 @@ impl Command for AtomicCommit {
 impl Command for AtomicBatch {
     type Reply = Vec<KeyResult<Timestamp>>;
     const MODE: KeyMode = KeyMode::Txn;
-
-    fn kind(&self) -> CommandKind {
-        CommandKind::AtomicCommit
-    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         self.requests.iter().try_for_each(|request| request.visit_keys(check))

@@ -15,7 +15,8 @@ use crate::command::{
     WriteCommand,
 };
 use crate::error::Error;
-use crate::metrics::CommandKind;
+use crate::metrics::CommandStage;
+use crate::slow_query_log::CommandTimer;
 use crate::wait_policy::WaitPolicy;
 
 /// Wait of an atomic commit for the release of a lock. It writes nothing.
@@ -33,7 +34,8 @@ impl Executor {
         policy: WaitPolicy,
     ) -> impl Future<Output = Result<<PessimisticLock as Command>::Reply, Error>> {
         let on_error = self.error_handler(ctx, command.kind());
-        self.execute_write(ctx, command, policy).map_err(on_error)
+        let timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        self.execute_write(ctx, command, policy, timer).map_err(on_error)
     }
 
     /// Waits in the queue of a key until its lock is released, without taking it. Returns false if
@@ -44,11 +46,12 @@ impl Executor {
         txn: Timestamp,
         key: &Key,
         until: Moment,
+        timer: &mut CommandTimer<'_>,
     ) -> Result<bool, Error> {
         let command = AwaitUnlock { key: key.clone(), txn };
         let left = until.since(self.clock().now());
         Ok(!left.is_zero()
-            && self.execute_write(ctx, command, WaitPolicy::Wait(left)).await? == Ok(true))
+            && self.execute_write(ctx, command, WaitPolicy::Wait(left), timer).await? == Ok(true))
     }
 }
 
@@ -56,10 +59,6 @@ impl Command for AwaitUnlock {
     /// True if the key is free; false if the transaction itself has the lock.
     type Reply = KeyResult<bool>;
     const MODE: KeyMode = KeyMode::Txn;
-
-    fn kind(&self) -> CommandKind {
-        CommandKind::PessimisticLock
-    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Key(&self.key))

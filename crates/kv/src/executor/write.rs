@@ -9,6 +9,7 @@
 //! A blocked write [waits](super::wait) without its latches and its snapshot. A range deletion,
 //! which latches all keys and takes several entries, shares only the last steps.
 
+use std::borrow::BorrowMut;
 use std::future::ready;
 use std::sync::atomic::Ordering;
 
@@ -59,24 +60,27 @@ impl Executor {
         let on_error = self.error_handler(ctx, command.kind());
         // Lock requests state their policy through `lock`.
         let policy = command.lock_request().map_or(WaitPolicy::DEFAULT, |_| WaitPolicy::Overtake);
-        self.execute_write(ctx, command, policy).map_err(on_error)
+        let timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        self.execute_write(ctx, command, policy, timer).map_err(on_error)
     }
 
-    /// Runs a write. Only a [lock request](WriteCommand::lock_request) queues for locks.
-    pub(super) async fn execute_write<C: WriteCommand>(
+    /// Runs a write. Only a [lock request](WriteCommand::lock_request) queues for locks. A step of
+    /// a larger command borrows that command's timer.
+    pub(super) async fn execute_write<'t, C: WriteCommand>(
         &self,
         ctx: &CommandContext,
         mut command: C,
         policy: WaitPolicy,
+        mut timer: impl BorrowMut<CommandTimer<'t>>,
     ) -> Result<C::Reply, Error> {
         let shared = &*self.shared;
-        let mut timer = shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        let timer = timer.borrow_mut();
         let mut waiter = WriteWaiter::new(shared, ctx, policy);
         // Rare waits are boxed, here and below, to keep the futures of all commands small.
         if command.waits_for_claims()
             && shared.concurrency.wait_table().has_reservations()
             && let Some(refusal) =
-                Box::pin(waiter.pass_claims(WrittenKeys::of(&command)?, &mut timer)).await?
+                Box::pin(waiter.pass_claims(WrittenKeys::of(&command)?, timer)).await?
             && let Some(request) = command.lock_request()
         {
             return Ok((request.refuse)(refusal));
@@ -88,13 +92,12 @@ impl Executor {
         let mut blocker = None;
         loop {
             if let Some(blocker) = blocker.take()
-                && let Some(refusal) =
-                    Box::pin(waiter.wait(blocker, &mut command, &mut timer)).await?
+                && let Some(refusal) = Box::pin(waiter.wait(blocker, &mut command, timer)).await?
             {
                 return Ok(refusal);
             }
             let LatchedView { replica, view, latches } =
-                shared.latch_and_view(ctx, &command, &mut timer).await?;
+                shared.latch_and_view(ctx, &command, timer).await?;
             let slot = shared.commit_slot(&mut command, &view, waiter.has_met_rival()).await;
             let CommitSlot { registration, newer_write } = match slot {
                 Ok(slot) => slot,

@@ -103,7 +103,7 @@ fn every_wait_for_a_reservation_ends_with_it_and_is_timed() {
     }
 }
 
-/// The clock stands still, so no wait ends by its deadline.
+/// The clock hardly moves, so no wait ends by its deadline.
 #[test]
 fn an_atomic_commit_waits_for_every_lock_but_its_own() {
     let store = leader_store();
@@ -122,8 +122,12 @@ fn an_atomic_commit_waits_for_every_lock_but_its_own() {
     while store.executor.lock_waits().is_empty() {
         assert!(commit.as_mut().now_or_never().is_none());
     }
+    store.clock.advance(Duration::from_millis(30));
     release(5);
     assert!(block_on(commit));
+    let totals = store.executor.totals();
+    let commits = totals.of(CommandKind::AtomicCommit);
+    assert_eq!((commits.took.count(), commits.stage(CommandStage::LockWait).sum), (2, 30_000));
 }
 
 /// Returns a store on which an older transaction has locked or reserved the existing key `k`.
