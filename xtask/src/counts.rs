@@ -1,4 +1,4 @@
-//! Counts of the path of a put and of a get, each beside its upper limit.
+//! Counts of the paths of raw and transactional requests, each beside its upper limit.
 //!
 //! A count does not depend on the load of the machine, so it can have a limit where a time cannot:
 //! a cost that a change adds to each write shows here first.
@@ -130,7 +130,7 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
     let has_valgrind = has("valgrind");
     // A put and a get through the network may cost 20,000 and 6,000 more than an echo; of the
     // former the network takes a part that is not here.
-    let jobs: [Job<'_>; 6] = [
+    let jobs: [Job<'_>; 10] = [
         ("get", &path, &["get", "1"], 1, Some(6_000.0), Some(6.0)),
         ("get, burst of 16", &path, &["get", "16"], 16, Some(6_000.0), Some(6.0)),
         ("put", &path, &["put", "1"], 1, None, Some(12.0)),
@@ -144,6 +144,11 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
             Some(20_000.0),
             Some(14.0),
         ),
+        // As official clients send them: with a deadline, and the commit wait left to the store.
+        ("1PC, burst of 16", &path, &["commit", "16"], 16, Some(29_000.0), Some(35.0)),
+        ("2PC, burst of 16", &path, &["two-phases", "16"], 16, Some(56_000.0), Some(58.0)),
+        ("snapshot get, burst of 16", &path, &["read", "16"], 16, Some(8_200.0), Some(10.0)),
+        ("snapshot scan of 100 keys", &path, &["scan", "1"], 1, Some(142_000.0), Some(30.0)),
         ("entry encoded for the log", &log, &["fixed", "encode"], 64, Some(1_500.0), None),
     ];
     for (what, program, arguments, each, instructions, allocations) in jobs {
