@@ -28,7 +28,10 @@ pub fn simulate_swarm(
         configure(config, seed, features);
         adjust(config);
         let has_files = config.tree.is_some();
-        if features.faults().all(|it| matches!(it, DamagedFiles | ReadErrors) && !has_files) {
+        // A test may also switch on damage through `adjust`.
+        if !config.damages_files()
+            && features.faults().all(|it| matches!(it, DamagedFiles | ReadErrors) && !has_files)
+        {
             workload.expect_no_overload();
             // The simulator's own limit would turn a short backlog of a tiny tree into one.
             config.write_rate_min = kiva_kv::Options::new(0).write_rate_min;
