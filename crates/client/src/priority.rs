@@ -71,6 +71,10 @@ impl Priority {
     ) -> Self {
         let earlier = earlier.cloned().unwrap_or(Self { age: start_ts, ..Self::default() });
         let losses = earlier.losses.saturating_add(1);
+        // Its reservation would expire before its commit, and only hold the others up.
+        if duration >= Reserve::HOLD_MAX {
+            return Self { age: earlier.age, losses, ..Self::default() };
+        }
         let Footprint { reads, mut writes, mut requested } = footprint;
         // A transaction that takes the first item of a range has other keys in each attempt.
         requested.retain(|range| {

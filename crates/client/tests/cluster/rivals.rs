@@ -99,6 +99,24 @@ fn a_slow_report_commits_beside_steady_writers() {
     assert_eq!(world.pairs(999).len(), count + 1);
 }
 
+#[test]
+fn a_body_that_outlasts_any_reservation_holds_no_writer_up() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    let attempts = Cell::new(0);
+    let outcome = world.run(client.run(Snapshot, async |txn| {
+        attempts.update(|it| it + 1);
+        let began = world.elapsed();
+        commit_puts(&client, &["a"], "rival").await?;
+        assert!(world.elapsed() - began < 100 * MILLISECOND);
+        world.sleep(6_000 * MILLISECOND).await;
+        txn.put("a", "slow");
+        Ok(())
+    }));
+    assert!(matches!(outcome, Err(RunError::Commit(error)) if error.is_conflict()));
+    assert_eq!(attempts.get(), 2);
+}
+
 /// A request waits for a second at most, and each waiter needs several.
 #[test]
 fn waiters_get_a_lock_in_the_order_of_their_age() {
