@@ -26,13 +26,16 @@
 //! ```
 //!
 //! The only state is the resolved timestamp, so splits, merges and leader changes are ordinary
-//! retries. Nothing is read until the consumer asks for an event.
+//! retries. Nothing is read until the consumer asks for an event. Many feeds can share their rounds
+//! in a [`FeedGroup`].
 
 mod buffer;
+mod group;
 mod pages;
 mod raw;
 mod reader;
 mod round;
+mod shared_round;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -48,6 +51,7 @@ use crate::gc_barrier::GcBarrierError;
 use crate::limits::FEED_BUFFER_SIZE;
 use crate::raw::KvPair;
 use crate::raw_snapshot::RawSnapshotError;
+pub use group::FeedGroup;
 pub use kiva_api::store::{KeyVersion, RangeChange};
 pub use pages::ChangeScan;
 use reader::FeedReader;
@@ -65,6 +69,7 @@ impl Client {
             with_resets: false,
             with_old_values: false,
             barrier: None,
+            group: None,
             buffer_size: FEED_BUFFER_SIZE,
         }
     }
@@ -83,6 +88,7 @@ pub struct FeedBuilder {
     with_old_values: bool,
     /// Name and TTL of a GC barrier.
     barrier: Option<(String, Duration)>,
+    group: Option<FeedGroup>,
     buffer_size: usize,
 }
 
@@ -125,6 +131,12 @@ impl FeedBuilder {
     /// reads its range once for each such amount. A transaction above an eighth of it has parts.
     pub fn with_buffer_size(self, buffer_size: usize) -> Self {
         Self { buffer_size, ..self }
+    }
+
+    /// Shares requests and memory with the other feeds of a group. While its range has no changes,
+    /// the feed then gets a resolved timestamp only about once a second.
+    pub fn in_group(self, group: &FeedGroup) -> Self {
+        Self { group: Some(group.clone()), ..self }
     }
 
     /// Starts the feed, after a request to each store that leads a part of the range.

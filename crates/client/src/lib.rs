@@ -92,6 +92,7 @@ mod gc_barrier;
 pub mod raw;
 mod raw_snapshot;
 pub mod snapshot;
+pub mod tuple;
 
 mod multi_region;
 mod pessimistic_locks;
@@ -138,7 +139,8 @@ pub use error::{
     TxnReadError,
 };
 pub use feed::{
-    ChangeScan, CommittedTxn, Feed, FeedBuilder, FeedError, FeedEvent, KeyChange, KeyVersion,
+    ChangeScan, CommittedTxn, Feed, FeedBuilder, FeedError, FeedEvent, FeedGroup, KeyChange,
+    KeyVersion,
 };
 pub use gc::SettledTxn;
 pub use gc_barrier::GcBarrierError;

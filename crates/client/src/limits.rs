@@ -152,6 +152,23 @@ pub const FEED_PAUSE_PER_REGION: Duration = Duration::from_millis(2);
 pub const FEED_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval at which a feed renews its GC barrier. Each renewal is a write of the scheduler.
 pub const FEED_BARRIER_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval of the resolved timestamps of a feed in a group while its range has no changes. With
+/// the time of a round it stays below a second.
+pub const FEED_IDLE_INTERVAL: Duration = Duration::from_millis(800);
+/// Ratio of a group's free memory to the next buffer, so that many feeds get a useful one.
+pub(crate) const FEED_MEMORY_SHARES: usize = 16;
+/// Smallest buffer of a feed in a group, in bytes: about what its connection costs a server.
+pub(crate) const FEED_BUFFER_MIN: usize = 16 * 1024;
+/// Size of a pair in bytes that a feed in a group assumes for the first page of its snapshot.
+pub(crate) const FEED_PAIR_SIZE_GUESS: usize = 16 * 1024;
+/// Most bytes of changes in a round that feeds share: 40 MiB per second.
+pub(crate) const SHARED_ROUND_SIZE: usize = 4 * 1024 * 1024;
+/// Bytes in a feed's own round from which it stays alone, because it could crowd the others out.
+pub(crate) const SHARED_FEED_SIZE_MAX: usize = SHARED_ROUND_SIZE / 8;
+/// Longest time for which a slow region delays the feeds of other regions.
+pub(crate) const SHARED_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Shared rounds that are kept for slow consumers: three seconds or more.
+pub(crate) const SHARED_ROUNDS_KEPT: usize = 32;
 
 const _: () = assert!(HEARTBEAT_INTERVAL.as_millis() * 3 <= LOCK_TTL.as_millis());
 const _: () = assert!(CALL_TIMEOUT.as_millis() < OPERATION_TIMEOUT.as_millis());

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use kiva_api::store::FindQuietRanges;
 use kiva_base::{KeyRange, RangeSet};
 
-use crate::limits::{REGIONS_PAGE, REPLICA_TIMEOUT};
+use crate::limits::{QUIET_REGIONS_PER_REQUEST, REGIONS_PAGE, REPLICA_TIMEOUT};
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryState, RouteLookup};
 use crate::rpc::{CallError, RegionInfo, StoreInfo};
@@ -19,7 +19,14 @@ pub(crate) struct BusyRanges {
     /// client knows.
     pub(crate) ranges: Vec<KeyRange>,
     /// Number of all regions in the range.
-    pub(crate) regions: usize,
+    regions: usize,
+}
+
+impl BusyRanges {
+    /// Returns the load of finding and reading them, in requests.
+    pub(crate) fn cost(&self) -> usize {
+        self.ranges.len() + self.regions / QUIET_REGIONS_PER_REQUEST
+    }
 }
 
 impl ClientCore {
@@ -28,7 +35,26 @@ impl ClientCore {
         &self,
         request: &FindQuietRanges,
     ) -> Result<BusyRanges, ClientRequestError> {
-        let routes = self.routes(&request.range).await?;
+        self.busy_ranges_of(request, std::slice::from_ref(&request.range)).await
+    }
+
+    /// The same if only some ascending parts of the range matter. The regions between them are not
+    /// looked up, so a busy range may reach into those.
+    pub(crate) async fn busy_ranges_of(
+        &self,
+        request: &FindQuietRanges,
+        mut parts: &[KeyRange],
+    ) -> Result<BusyRanges, ClientRequestError> {
+        let mut routes = Vec::new();
+        while let [part, rest @ ..] = parts {
+            routes.extend(self.routes(part).await?);
+            let last = &routes.last().expect("every range has a region").region.range;
+            let end = self.txn.first_wire(last.end());
+            let is_routed =
+                |it: &KeyRange| end.is_empty() || !it.end().is_empty() && *it.end() <= end;
+            parts = &rest[rest.partition_point(is_routed)..];
+        }
+        routes.dedup_by(|next, last| Arc::ptr_eq(next, last));
         let stores = BTreeMap::from_iter(routes.iter().map(|route| (route.store.id, &route.store)));
         // With one region on each store, their answers would only add a round trip.
         let asked = stores.values().filter(|_| routes.len() > stores.len());

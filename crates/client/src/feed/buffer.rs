@@ -30,6 +30,11 @@ impl ReorderBuffer {
         self.until
     }
 
+    /// Returns the memory of its versions in bytes.
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
     /// Returns the commit timestamp after the round if its versions fit into no buffer.
     pub(super) fn oversized(&self) -> Option<Timestamp> {
         self.is_before_oversized.then(|| self.until.next())

@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use kiva_api::store::{RangeChange, ScanChanges};
+use kiva_api::store::{KeyVersion, RangeChange, ScanChanges};
+use kiva_base::byte_queue::BytePermit;
 use kiva_base::{KeyRange, Moment, RangeSet, Timestamp, successor};
 
 use super::buffer::ReorderBuffer;
+use super::group::GroupSeat;
 use super::pages::first_request;
-use super::round::{FeedRound, OversizedRound};
+use super::round::{FeedRound, OversizedRound, pause_after};
+use super::shared_round::Interest;
 use super::{FeedBuilder, FeedError, FeedEvent};
-use crate::Client;
 use crate::limits::{
-    CHANGE_PAGE_SIZE, FEED_BARRIER_INTERVAL, FEED_BUFFER_SIZE, FEED_LAG, FEED_PARTS_PER_BUFFER,
-    FEED_PAUSE_MAX, FEED_PAUSE_MIN, FEED_PAUSE_PER_REGION,
+    CHANGE_PAGE_SIZE, FEED_BARRIER_INTERVAL, FEED_BUFFER_SIZE, FEED_LAG, FEED_PAIR_SIZE_GUESS,
+    FEED_PARTS_PER_BUFFER, FEED_PAUSE_MIN, SHARED_FEED_SIZE_MAX,
 };
 
 /// State of a feed between two steps.
@@ -28,6 +30,14 @@ pub(super) struct FeedReader {
     has_journal: bool,
     /// Time of the last renewal of the GC barrier, and the position at that time.
     renewed: Option<(Moment, Timestamp)>,
+    seat: Option<GroupSeat>,
+    /// False if the last round was so large that the feed is better off alone.
+    is_light: bool,
+    /// Size of the current buffer in bytes, and its share of the group's memory.
+    buffer_size: usize,
+    memory: BytePermit,
+    /// Average size of a pair in the last page of a snapshot, in bytes.
+    pair_size: usize,
 }
 
 enum FeedStage {
@@ -64,8 +74,21 @@ impl FeedReader {
         let stage = FeedStage::Snapshot(options.with_snapshot.then(|| options.range.clone()));
         let seen_at = if options.with_snapshot { now } else { after };
         let has_journal = client.range_changes(&options.range, seen_at).await?.is_some();
-        let mut reader =
-            Self { options, stage, position: after, seen_at, has_journal, renewed: None };
+        let interest =
+            Interest { range: options.range.clone(), with_old_values: options.with_old_values };
+        let mut reader = Self {
+            seat: options.group.as_ref().map(|group| group.seat(&client, interest)),
+            is_light: true,
+            buffer_size: options.buffer_size,
+            memory: BytePermit::default(),
+            pair_size: FEED_PAIR_SIZE_GUESS,
+            options,
+            stage,
+            position: after,
+            seen_at,
+            has_journal,
+            renewed: None,
+        };
         reader.renew_barrier().await?;
         // An empty interval makes all leaders index their commits. Otherwise the first rounds would
         // scan each region that is being written.
@@ -83,14 +106,23 @@ impl FeedReader {
     /// Does a bounded amount of work and returns its events, if any; `None` at the end of the feed.
     /// The consumer has received all earlier events.
     pub(super) async fn step(&mut self) -> Result<Option<Vec<FeedEvent>>, FeedError> {
+        if let FeedStage::Pause(_) = self.stage {
+            self.keep(0);
+            self.take_shared_rounds().await;
+        }
+        // Idle feeds wait above, and should not have the memory of all requests meanwhile.
+        Box::pin(self.advance()).await
+    }
+
+    async fn advance(&mut self) -> Result<Option<Vec<FeedEvent>>, FeedError> {
         self.renew_barrier().await?;
         let client = self.options.client.clone();
-        let part_size = self.options.buffer_size / FEED_PARTS_PER_BUFFER;
+        let part_size = (self.options.buffer_size / FEED_PARTS_PER_BUFFER).min(self.buffer_size);
         let mut events = Vec::new();
         match &mut self.stage {
-            FeedStage::Snapshot(rest @ Some(_))
-            | FeedStage::Resets { rest: rest @ Some(_), .. } => {
-                events.extend(read_snapshot(&client, self.position, rest).await?);
+            FeedStage::Snapshot(Some(range)) | FeedStage::Resets { rest: Some(range), .. } => {
+                let range = range.clone();
+                events.extend(self.read_snapshot(range).await?);
             }
             FeedStage::Snapshot(None) => events.push(self.resolve(self.position, Duration::ZERO)),
             FeedStage::Pause(pause) => {
@@ -103,6 +135,7 @@ impl FeedReader {
                 if let Some(range) = rest {
                     events.push(FeedEvent::Reset(range.clone()));
                 } else if self.position < self.options.until {
+                    self.reserve_buffer();
                     let round = self.round(began.min(self.options.until));
                     self.stage = FeedStage::Round(Box::new(round), began);
                 } else {
@@ -114,16 +147,15 @@ impl FeedReader {
             FeedStage::Round(round, began) => {
                 let until = round.buffer.until();
                 let oversized = round.buffer.oversized();
-                let pause = if until < *began {
-                    Duration::ZERO
-                } else {
-                    let cost = u32::try_from(round.cost).unwrap_or(u32::MAX);
-                    (FEED_PAUSE_PER_REGION * cost).max(FEED_PAUSE_MIN)
-                };
+                let size = round.buffer.size();
+                let is_behind = until < *began;
+                let pause = if is_behind { Duration::ZERO } else { pause_after(round.cost) };
                 events = round.buffer.take_commits(part_size);
                 self.seen_at = *began;
+                self.is_light = !is_behind && size <= SHARED_FEED_SIZE_MAX;
+                self.keep(if oversized.is_some() { self.buffer_size } else { size });
                 if until > self.position {
-                    events.push(self.resolve(until, pause.min(FEED_PAUSE_MAX)));
+                    events.push(self.resolve(until, pause));
                 }
                 if let Some(request) = oversized.and_then(|commit_ts| self.request(commit_ts)) {
                     let round = OversizedRound::new(request, part_size);
@@ -139,6 +171,64 @@ impl FeedReader {
             FeedStage::Finished => return Ok(None),
         }
         Ok(Some(events))
+    }
+
+    /// Replaces the pause by a finished round, if the group has read what follows the position.
+    async fn take_shared_rounds(&mut self) {
+        let Some(seat) = self.seat.as_ref().filter(|_| self.has_journal) else { return };
+        let position = self.position;
+        if position >= self.options.until {
+            return;
+        }
+        let rounds = seat.rounds_after(position).await;
+        let interval = rounds.first().zip(rounds.last()).map(|(a, z)| a.after..=z.until);
+        // They must continue the feed's changes, and also its knowledge of the journal.
+        let interval = interval.filter(|it| it.contains(&position) && it.contains(&self.seen_at));
+        let Some(began) = interval.map(|it| *it.end()) else {
+            if self.is_light {
+                seat.join(&self.options.client);
+            }
+            return;
+        };
+        self.reserve_buffer();
+        let FeedBuilder { range, until, with_old_values, .. } = &self.options;
+        let mut buffer = ReorderBuffer::new(began.min(*until), self.buffer_size);
+        let versions = rounds.iter().flat_map(|round| round.versions_in(range));
+        for version in versions.filter(|it| it.commit_ts > position) {
+            let old_value = version.old_value.clone().filter(|_| *with_old_values);
+            buffer.add(&KeyVersion { old_value, ..version.clone() });
+        }
+        self.stage = FeedStage::Round(Box::new(FeedRound::new(None, buffer)), began);
+    }
+
+    /// Chooses the size of the next buffer.
+    fn reserve_buffer(&mut self) {
+        self.keep(0);
+        let size_max = self.seat.as_ref().map_or(usize::MAX, GroupSeat::buffer_size_max);
+        self.buffer_size = self.options.buffer_size.min(size_max);
+        self.keep(self.buffer_size);
+    }
+
+    /// Tells the group how many bytes the feed and its consumer have from now on.
+    fn keep(&mut self, bytes: usize) {
+        self.memory = self.seat.as_ref().map(|seat| seat.track(bytes)).unwrap_or_default();
+    }
+
+    /// Reads the first pairs of the stage's range, and removes them from it.
+    async fn read_snapshot(&mut self, range: KeyRange) -> Result<Option<FeedEvent>, FeedError> {
+        self.reserve_buffer();
+        let version = self.position;
+        let fitting = (self.buffer_size / self.pair_size).max(1);
+        let limit = if self.seat.is_some() { fitting } else { usize::MAX };
+        let pairs = self.options.client.snapshot(version).scan_page(range.clone(), limit).await?;
+        let size = pairs.iter().map(|it| size_of_val(it) + it.key.0.len() + it.value.len()).sum();
+        self.keep(size);
+        self.pair_size = size.checked_div(pairs.len()).unwrap_or(self.pair_size);
+        if let FeedStage::Snapshot(rest) | FeedStage::Resets { rest, .. } = &mut self.stage {
+            let next = pairs.last().map(|last| successor(last.key.as_bytes()));
+            *rest = next.and_then(|next| KeyRange::new(next, range.end().clone()));
+        }
+        Ok((!pairs.is_empty()).then_some(FeedEvent::Snapshot { version, pairs }))
     }
 
     /// Looks for imports and range deletions below the position, and returns the next stage.
@@ -176,7 +266,7 @@ impl FeedReader {
     }
 
     fn round(&self, until: Timestamp) -> FeedRound {
-        FeedRound::new(self.request(until), ReorderBuffer::new(until, self.options.buffer_size))
+        FeedRound::new(self.request(until), ReorderBuffer::new(until, self.buffer_size))
     }
 
     /// Returns the first request for the commits after the position; `None` for an empty range.
@@ -187,7 +277,7 @@ impl FeedReader {
             until,
             seen_at: if self.has_journal { Timestamp::MAX } else { self.seen_at },
             // The pages in flight shrink with the buffer.
-            page_size: buffer_size / (FEED_BUFFER_SIZE / CHANGE_PAGE_SIZE),
+            page_size: self.buffer_size.min(buffer_size / (FEED_BUFFER_SIZE / CHANGE_PAGE_SIZE)),
             with_old_values: *with_old_values,
             ..first_request(&client.core, range)?
         })
@@ -209,17 +299,4 @@ impl FeedReader {
         self.renewed = Some((now, self.position));
         Ok(())
     }
-}
-
-/// Reads the first pairs of a range, and removes them from it.
-async fn read_snapshot(
-    client: &Client,
-    version: Timestamp,
-    rest: &mut Option<KeyRange>,
-) -> Result<Option<FeedEvent>, FeedError> {
-    let Some(range) = rest else { return Ok(None) };
-    let pairs = client.snapshot(version).scan_page(range.clone(), usize::MAX).await?;
-    let next = pairs.last().map(|last| successor(last.key.as_bytes()));
-    *rest = next.and_then(|next| KeyRange::new(next, range.end().clone()));
-    Ok((!pairs.is_empty()).then_some(FeedEvent::Snapshot { version, pairs }))
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kiva_api::store::{FindQuietRanges, KeyVersion, ScanChanges, VersionPosition};
@@ -12,8 +13,9 @@ use super::FeedEvent;
 use super::buffer::{ReorderBuffer, TxnAssembler, detached};
 use super::pages::read_page;
 use crate::error::TxnReadError;
-use crate::limits::{QUIET_REGIONS_PER_REQUEST, REGION_CONCURRENCY, SMALL_READS_MAX};
-use crate::quiet_ranges::BusyRanges;
+use crate::limits::{
+    FEED_PAUSE_MAX, FEED_PAUSE_MIN, FEED_PAUSE_PER_REGION, REGION_CONCURRENCY, SMALL_READS_MAX,
+};
 use crate::region_request::ClientCore;
 
 /// Round that reads the regions with changes into a buffer, many at a time.
@@ -44,9 +46,9 @@ impl FeedRound {
         let ScanChanges { start, end, after, until, seen_at, .. } = whole.clone();
         let range = KeyRange::new(start.key.0, end.0).unwrap_or(KeyRange::EMPTY);
         let request = FindQuietRanges { range, until, after: Some(after), seen_at };
-        let BusyRanges { ranges, regions } = core.busy_ranges(&request).await?;
-        self.cost = ranges.len() + regions / QUIET_REGIONS_PER_REQUEST;
-        self.waiting.extend(ranges.iter().map(|range| ScanChanges {
+        let busy = core.busy_ranges(&request).await?;
+        self.cost = busy.cost();
+        self.waiting.extend(busy.ranges.iter().map(|range| ScanChanges {
             start: VersionPosition::first_of(Key(range.start().clone())),
             end: Key(range.end().clone()),
             ..whole.clone()
@@ -83,6 +85,12 @@ impl FeedRound {
         }
         errors.into_iter().min_by_key(TxnReadError::is_retryable).map_or(Ok(()), Err)
     }
+}
+
+/// Returns the pause after a round of this cost.
+pub(super) fn pause_after(cost: usize) -> Duration {
+    let requests = u32::try_from(cost).unwrap_or(u32::MAX);
+    (FEED_PAUSE_PER_REGION * requests).clamp(FEED_PAUSE_MIN, FEED_PAUSE_MAX)
 }
 
 /// Reads a page that ends at `until`, with this share of the request's size.

@@ -7,6 +7,7 @@
 mod async_commit;
 mod atomic;
 mod crash;
+mod feed_group;
 mod gc_barrier;
 mod large;
 mod locking;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use kiva_api::store::{
-    BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Commit, CommitMode, ExtensionReply,
-    ExtensionRequest, Get, Heartbeat, KvReply, KvRequest, PessimisticRollback, PutPair,
-    RawBatchDelete, RawBatchGet, RawBatchPut, RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet,
-    RawGetTtl, RawPut, ResolveLocks, Rollback, Scan, ScanLock,
+    BatchGet, BufferBatchGet, ChangePage, CheckSecondaries, CheckStatus, Commit, CommitMode,
+    ExtensionReply, ExtensionRequest, Get, Heartbeat, KeyResult, KvReply, KvRequest,
+    PessimisticRollback, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawCompareAndSwap,
+    RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPut, ResolveLocks, Rollback, Scan,
+    ScanChanges, ScanLock,
 };
 use kiva_base::{Clock, Key, RegionError, StoreId};
 use kiva_client::ReadFrom;
@@ -116,6 +117,33 @@ impl StoreCommand for ExtensionRequest {
         _: &Context,
     ) -> Result<ExtensionReply, Error> {
         execute_extension(executor, target, self).await
+    }
+}
+
+impl StoreCommand for ScanChanges {
+    type Reply = KeyResult<ChangePage>;
+
+    fn name(&self) -> &'static str {
+        "scan_changes"
+    }
+
+    fn line(&self, context: &Context) -> String {
+        format!("{} r{}", self.name(), context.region)
+    }
+
+    fn scripted(_: KvReply) -> Self::Reply {
+        panic!("a scan of changes has no such reply")
+    }
+
+    async fn execute(
+        self,
+        executor: &Executor,
+        target: &CommandContext,
+        context: &Context,
+    ) -> Result<Self::Reply, Error> {
+        let mut target = target.clone();
+        target.rules.resolved_locks.extend(&context.resolved_locks);
+        executor.scan_changes(&target, self).await
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_api::store::{
-    ExtensionReply, ExtensionRequest, KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite,
+    ChangePage, ExtensionReply, ExtensionRequest, KeyResult, KvReply, KvRequest, LargeTxnStatus,
+    RangeChanges, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{ClusterId, KeyRange, RegionId, StoreId, Timestamp};
@@ -139,6 +140,16 @@ impl StorePort for WorldPorts {
         self.call_store(store, context, request.clone(), timeout)
     }
 
+    fn scan_changes(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ScanChanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
+        self.call_store(store, context, request.clone(), timeout)
+    }
+
     /// Leaves the validation to the client, like stores of other vendors.
     fn prewrite_serializable(
         &self,
@@ -243,6 +254,13 @@ impl SchedulerPort for WorldPorts {
 
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {
         self.call_scheduler(Latency::None, |world| world.state().safe_point)
+    }
+
+    /// Returns an empty journal, because these stores take no imports.
+    fn range_changes(&self, _: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
+        self.call_scheduler(Latency::None, |world| {
+            Some(RangeChanges { changes: Vec::new(), safe_point: world.state().safe_point })
+        })
     }
 
     fn update_gc_barrier(

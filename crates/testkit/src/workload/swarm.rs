@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use kiva_backup::BackupLocation;
 use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
-use kiva_client::{Client, ReadFrom};
+use kiva_client::{Client, FeedGroup, ReadFrom};
 
 use self::backup::BackupState;
 pub use self::bulk::BulkRequest;
@@ -61,6 +61,7 @@ struct Shared {
     features: SwarmFeatures,
     log: CommitLog,
     backup_location: BackupLocation,
+    feed_group: FeedGroup,
     state: Mutex<State>,
 }
 
@@ -120,7 +121,9 @@ impl Swarm {
         let log = CommitLog::new((0..features.keys).map(key));
         let backup_location = BackupLocation::in_memory();
         let state = Mutex::new(State { live: 0..features.keys, ..State::default() });
-        Self { shared: Arc::new(Shared { features, log, backup_location, state }) }
+        // Without memory, long values overflow its rounds.
+        let feed_group = FeedGroup::new(0);
+        Self { shared: Arc::new(Shared { features, log, backup_location, feed_group, state }) }
     }
 
     /// Makes it a violation if an official client is told that a store is busy.

@@ -131,6 +131,8 @@ pub struct SwarmFeatures {
     pub keys: usize,
     /// Number of consumers of the feed, if it is on.
     pub feeds: u64,
+    /// True if these consumers share their rounds, like the watches of a server.
+    pub shares_feeds: bool,
     /// Longest pause of a client between two transactions, in milliseconds.
     pub pause_ms_max: u64,
     /// Share of the transactions that only read. Each write hides what was before.
@@ -167,6 +169,7 @@ impl SwarmFeatures {
             enabled: SwarmFeature::value_variants().iter().copied().filter(is_on).collect(),
             keys: [2, 4, 8, 24][sizes.index(4)],
             feeds: 1,
+            shares_feeds: rng.stream("feed group").index(2) == 0,
             pause_ms_max: [20, 100, 400][sizes.index(3)],
             reads: Probability::percent([25, 25, 85][sizes.index(3)]),
             frequent: SwarmFeature::value_variants()

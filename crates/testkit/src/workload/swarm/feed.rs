@@ -89,6 +89,9 @@ impl SwarmClient {
         if self.is_copy_exact() {
             watch = watch.with_old_values();
         }
+        if self.shared.features.shares_feeds {
+            watch = watch.in_group(&self.shared.feed_group);
+        }
         watch.with_resets().start().await
     }
 
