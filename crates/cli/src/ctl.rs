@@ -34,9 +34,9 @@ mod txn;
 mod upgrade;
 
 use clap::{Args, Subcommand};
-use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
+use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note};
+use kiva_console::output::Output;
 
 use crate::runtime;
 
@@ -126,9 +126,6 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
     runtime::block_on(async {
         let mut out = Output::new(args.json);
         let connection = &args.connection;
-        if connection.keyspace != DEFAULT_KEYSPACE && connection.api_version != ApiVersionArg::V2 {
-            note("--keyspace is ignored: keyspaces need --api-version 2");
-        }
         let status = match args.command {
             CtlCommand::Status => status::run(connection, &mut out).await,
             CtlCommand::Cluster => cluster::run(connection, &mut out).await,

@@ -1,14 +1,16 @@
 //! Connection flags shared by `ctl` and `bench`.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use futures_util::future::BoxFuture;
-use kiva_client::{Client, Options};
+use kiva_client::{ApiVersion, Client, Options, SchedulerError};
 use kiva_net::Dialer;
 
 use crate::exit::CliError;
+use crate::output::note;
 use crate::tls::TlsPathArgs;
 
 /// Flags for the connection to a cluster.
@@ -24,9 +26,9 @@ pub struct ConnectionArgs {
         global = true
     )]
     pub schedulers: Vec<String>,
-    /// API version of the cluster, as chosen when it was created
-    #[arg(long, value_enum, default_value = "1", global = true)]
-    pub api_version: ApiVersionArg,
+    /// API version of the cluster [default: ask the cluster]
+    #[arg(long, value_enum, global = true)]
+    api_version: Option<ApiVersionArg>,
     /// Keyspace name, for API version 2
     #[arg(long, value_name = "NAME", default_value = "DEFAULT", global = true)]
     pub keyspace: String,
@@ -41,13 +43,21 @@ pub struct ConnectionArgs {
     pub timeout: Duration,
     #[command(flatten)]
     tls: TlsPathArgs,
+    #[arg(skip)]
+    cluster_api_version: OnceLock<ApiVersion>,
 }
 
 impl ConnectionArgs {
+    /// Returns the API version. Without the flag, that is 1 until [`Self::connect`] has asked.
+    pub fn api_version(&self) -> ApiVersion {
+        let asked = self.cluster_api_version.get().copied();
+        self.api_version.map(Into::into).or(asked).unwrap_or(ApiVersion::V1)
+    }
+
     /// Returns the client options.
     pub fn options(&self) -> Options {
         Options {
-            api_version: self.api_version.into(),
+            api_version: self.api_version(),
             keyspace: self.keyspace.clone(),
             timeout: self.timeout,
             // The standard library seeds its hasher from the system's random generator.
@@ -61,8 +71,32 @@ impl ConnectionArgs {
         self.tls.dialer()
     }
 
-    /// Connects to the cluster.
+    /// Connects to the cluster, with the API version of the flag or else with the cluster's own.
     pub fn connect(&self, options: Options) -> BoxFuture<'_, Result<Client, CliError>> {
+        Box::pin(async move {
+            let client = self.connect_exactly(options.clone()).await?;
+            if self.api_version.is_none() && self.cluster_api_version.get().is_none() {
+                let asked = match client.scheduler().api_version().await {
+                    // TiKV's scheduler has no such call.
+                    Err(SchedulerError::Refused(_)) => ApiVersion::V1,
+                    answer => answer?,
+                };
+                self.cluster_api_version.get_or_init(|| asked);
+            }
+            let api_version = self.api_version();
+            if api_version != ApiVersion::V2 && self.keyspace != Options::default().keyspace {
+                static NOTED: Once = Once::new();
+                NOTED.call_once(|| note("--keyspace is ignored: keyspaces need --api-version 2"));
+            }
+            if api_version == options.api_version {
+                return Ok(client);
+            }
+            self.connect_exactly(Options { api_version, ..options }).await
+        })
+    }
+
+    /// Connects with the API version of `options`.
+    pub fn connect_exactly(&self, options: Options) -> BoxFuture<'_, Result<Client, CliError>> {
         Box::pin(async move {
             Ok(Client::connect_over(self.dialer()?, &self.schedulers, options).await?)
         })
@@ -95,7 +129,7 @@ impl ApiVersionArg {
     }
 }
 
-impl From<ApiVersionArg> for kiva_client::ApiVersion {
+impl From<ApiVersionArg> for ApiVersion {
     fn from(version: ApiVersionArg) -> Self {
         match version {
             ApiVersionArg::V1 => Self::V1,

@@ -5,13 +5,17 @@
 //! | `text` | bytes of the argument | printable text unchanged, other bytes as `\xNN` |
 //! | `hex` | hexadecimal digits, with or without `0x` | hexadecimal digits |
 //! | `escaped` | text with escapes | ASCII with escapes |
+//! | `tuple` | a tuple if it begins with `(`, else text | a tuple if it is one and unprintable |
 //!
 //! Escapes are `\xNN`, `\n`, `\r`, `\t`, `\0`, `\\`, `\"`, `\'`; each stands for one byte. Output
 //! of `escaped` is valid input, and so is that of `text` if it has no escapes.
 
+mod tuple;
+
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use kiva_base::Key;
+use kiva_base::{Key, KeyRange};
+use kiva_client::tuple::{Subspace, Tuple};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -24,6 +28,8 @@ pub enum Encoding {
     Hex,
     /// ASCII, with \xNN, \n, \r, \t, \0, \\ for other bytes
     Escaped,
+    /// Tuple keys, such as ("users", 7); all else is text
+    Tuple,
 }
 
 /// Flags for the encoding.
@@ -35,17 +41,25 @@ pub struct EncodingArgs {
     /// Same as --encoding hex
     #[arg(long, global = true, conflicts_with = "encoding")]
     hex: bool,
+    /// Same as --encoding tuple
+    #[arg(long, global = true, conflicts_with_all = ["encoding", "hex"])]
+    tuple: bool,
 }
 
 impl EncodingArgs {
     /// Returns the selected encoding.
     pub fn get(&self) -> Encoding {
-        if self.hex { Encoding::Hex } else { self.encoding.unwrap_or(Encoding::Text) }
+        self.chosen().unwrap_or(Encoding::Text)
     }
 
     /// True if the encoding was set by a flag.
     pub fn is_chosen(&self) -> bool {
-        self.hex || self.encoding.is_some()
+        self.chosen().is_some()
+    }
+
+    fn chosen(&self) -> Option<Encoding> {
+        let short = self.hex.then_some(Encoding::Hex).or(self.tuple.then_some(Encoding::Tuple));
+        short.or(self.encoding)
     }
 }
 
@@ -53,10 +67,22 @@ impl Encoding {
     /// Decodes an argument.
     pub fn parse(self, argument: &str) -> Result<Bytes, String> {
         match self {
-            Self::Text => Ok(Bytes::copy_from_slice(argument.as_bytes())),
+            Self::Tuple if argument.starts_with('(') => Ok(tuple::parse(argument)?.pack().0),
+            Self::Text | Self::Tuple => Ok(Bytes::copy_from_slice(argument.as_bytes())),
             Self::Hex => parse_hex(argument),
             Self::Escaped => parse_escaped(argument),
         }
+    }
+
+    /// Decodes the argument of `--prefix`. A tuple stands for its subspace, as in the clients.
+    pub fn parse_prefix(self, argument: &str) -> Result<KeyRange, String> {
+        let prefix = self.parse(argument)?;
+        let is_tuple = self == Self::Tuple && argument.starts_with('(') && !prefix.is_empty();
+        Ok(if is_tuple {
+            Subspace::from_raw_prefix(prefix).range()
+        } else {
+            KeyRange::prefix(prefix)
+        })
     }
 
     /// Encodes bytes for display, on one line.
@@ -65,6 +91,12 @@ impl Encoding {
             Self::Text => show_text(bytes),
             Self::Hex => show_hex(bytes),
             Self::Escaped => bytes.escape_ascii().to_string(),
+            Self::Tuple => {
+                // Some numbers and words are a valid tuple by chance.
+                let text = show_text(bytes);
+                let tuple = Tuple::unpack(bytes).ok().filter(|_| text.as_bytes() != bytes);
+                tuple.map_or(text, |tuple| tuple::show(&tuple))
+            }
         }
     }
 }

@@ -23,7 +23,7 @@ impl RangeArgs {
     /// Returns the range.
     pub fn get(&self, encoding: Encoding) -> Result<KeyRange, CliError> {
         if let Some(prefix) = &self.prefix {
-            return Ok(KeyRange::prefix(encoding.parse(prefix).map_err(CliError::usage)?));
+            return encoding.parse_prefix(prefix).map_err(CliError::usage);
         }
         let (start, end) = bounds(&self.start, &self.end, encoding)?;
         range(start, end)

@@ -103,9 +103,8 @@ async fn run(
     layout.check_export()?;
     let range = key_range(args)?;
     let target = ExportTarget::open(&args.file, args.force)?;
-    let options = connection.options();
-    let knows_ttl = options.api_version != ApiVersion::V1 && !layout.is_ttl_left_out();
-    let client = connection.connect(options).await?;
+    let client = connection.connect(connection.options()).await?;
+    let knows_ttl = connection.api_version() != ApiVersion::V1 && !layout.is_ttl_left_out();
     let source = if args.txn {
         ExportSource::Txn(client.snapshot(client.timestamp().await?))
     } else {

@@ -115,7 +115,7 @@ async fn run(
         }
     };
     let bar = progress::over_bytes(size);
-    let expires = match (args.txn, connection.options().api_version) {
+    let expires = match (args.txn, connection.api_version()) {
         (true, _) => Err("transactional keys cannot have a TTL"),
         (false, ApiVersion::V1) => Err("keys of API version 1 cannot have a TTL"),
         (false, _) => Ok(()),

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use kiva_auth::{ADMIN, AuthChange, AuthPolicy, Grant, GrantedKeys, POLICY_PATH, Permission};
 use kiva_base::KeyRange;
-use kiva_base::api_version::KeyMode;
-use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
+use kiva_base::api_version::{ApiVersion, KeyMode};
+use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table, note, printable};
@@ -282,10 +282,11 @@ impl GrantArgs {
 
 /// Returns what clients put before their keys: with API version 2, the mode and the keyspace.
 async fn key_prefix(mode: KeyMode, connection: &ConnectionArgs) -> Result<Vec<u8>, CliError> {
-    if connection.api_version != ApiVersionArg::V2 {
+    let scheduler = connection.connect(connection.options()).await?.scheduler();
+    if connection.api_version() != ApiVersion::V2 {
         return Ok(Vec::new());
     }
-    let keyspaces = connection.connect(connection.options()).await?.scheduler().keyspaces().await?;
+    let keyspaces = scheduler.keyspaces().await?;
     let keyspace = keyspaces.iter().find(|it| it.name == connection.keyspace);
     let id = keyspace.ok_or_else(|| CliError::refused("no such keyspace"))?.id;
     let [_, id @ ..] = id.to_be_bytes();

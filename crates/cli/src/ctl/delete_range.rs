@@ -53,11 +53,11 @@ impl DeleteRangeArgs {
             return Ok(KeyRange::ALL);
         }
         if let Some(prefix) = &self.prefix {
-            return match encoding.parse(prefix).map_err(CliError::usage)? {
-                prefix if prefix.is_empty() => Err(CliError::usage(
+            return match encoding.parse_prefix(prefix).map_err(CliError::usage)? {
+                range if range == KeyRange::ALL => Err(CliError::usage(
                     "the prefix is empty and would match every key: use --all for that",
                 )),
-                prefix => Ok(KeyRange::prefix(prefix)),
+                range => Ok(range),
             };
         }
         let (start, end) = if self.from_start {

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use clap::Args;
 use kiva_base::{Key, KeyRange};
 use kiva_client::KvPair;
+use kiva_client::tuple::Tuple;
 use kiva_console::encoding::{Encoding, EncodingArgs, PairLine, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::Output;
+use kiva_console::output::{Output, note};
 use kiva_console::range::RangeArgs;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -47,9 +48,7 @@ impl ScanArgs {
 /// Prints a hint at `--limit` if the result has reached it.
 pub(crate) fn note_limit(shown: usize, limit: usize) {
     if shown == limit {
-        kiva_console::output::note(&format!(
-            "stopped at the limit of {limit}; there may be more (use --limit N)"
-        ));
+        note(&format!("stopped at the limit of {limit}; there may be more (use --limit N)"));
     }
 }
 
@@ -104,11 +103,15 @@ impl Style {
     fn explain<'a>(self, shown: impl IntoIterator<Item = &'a [u8]>, out: &Output) {
         let is_escaped = |bytes: &[u8]| self.encoding.show(bytes).as_bytes() != bytes;
         let is_explained = self.explains && !self.is_raw && !out.is_json();
-        if is_explained && shown.into_iter().any(is_escaped) {
+        if is_explained && let Some(bytes) = shown.into_iter().find(|it| is_escaped(it)) {
+            let hint = match Tuple::unpack(bytes) {
+                Ok(_) => "--tuple for tuple keys, or --raw",
+                Err(_) => "--raw",
+            };
             // A long scan is printed in pages.
             static HINT: Once = Once::new();
             HINT.call_once(|| {
-                kiva_console::output::note("shown with escapes; use --raw for the unchanged bytes");
+                note(&format!("shown with escapes; use {hint} for the unchanged bytes"))
             });
         }
     }
@@ -210,10 +213,7 @@ pub(crate) fn show_value(
             if out.is_json() {
                 out.object(&PairLine(key, None))?;
             }
-            kiva_console::output::note(&format!(
-                "not found: {}",
-                style.encoding.show(key.as_bytes())
-            ));
+            note(&format!("not found: {}", style.encoding.show(key.as_bytes())));
             return Ok(ExitStatus::Refused);
         }
     }

@@ -289,6 +289,30 @@ fn a_value_round_trips_through_files_and_pipes() {
 }
 
 #[test]
+fn without_the_flag_the_cluster_tells_its_api_version() {
+    for version in ["1ttl", "2"] {
+        let server = Server::playground(&["--stores", "1", "--api-version", version]);
+        server.ctl(&["raw", "put", "k", "v", "--ttl", "1000"]).done();
+        assert_eq!(server.ctl(&["--api-version", version, "raw", "ls"]).done(), "k\tv\n");
+        assert!(server.ctl(&["export", "--format", "jsonl", "-"]).done().contains("ttl"));
+    }
+}
+
+#[test]
+fn tuple_keys_are_typed_and_shown_as_tuples() {
+    let server = Server::playground(&["--stores", "1"]);
+    // The value is also the encoding of a versionstamp.
+    for key in [r#"("a", 10)"#, r#"("a", 9)"#, r#"("a\0b", 1)"#] {
+        server.ctl(&["txn", "put", "--tuple", key, "3000000000000"]).done();
+    }
+    let shown = server.ctl(&["txn", "scan", "--tuple", "--prefix", r#"("a")"#]).done();
+    assert_eq!(shown, "(\"a\", 9)\t3000000000000\n(\"a\", 10)\t3000000000000\n");
+    server.ctl(&["txn", "get", "--hex", "0261001509"]).done();
+    assert!(server.ctl(&["txn", "scan"]).stderr.contains("--tuple"));
+    assert_eq!(server.ctl(&["txn", "get", "--tuple", "(a, 9)"]).code, Some(2));
+}
+
+#[test]
 fn common_mistakes_get_a_hint() {
     let server = Server::playground(&["--stores", "1", "--api-version", "2"]);
     let first_line = |args: &[&str], code| {
@@ -299,9 +323,11 @@ fn common_mistakes_get_a_hint() {
     assert!(first_line(&["get", "k"], 2).contains("kiva ctl raw get"));
     assert!(first_line(&["put", "k", "-v"], 2).contains("kiva ctl raw get"));
     for mode in ["raw", "txn"] {
-        assert!(first_line(&[mode, "get", "k"], 1).ends_with("use --api-version 2"));
+        let wrong = first_line(&["--api-version=1", mode, "get", "k"], 1);
+        assert!(wrong.ends_with("use --api-version 2"));
     }
-    assert!(first_line(&["--keyspace", "orders", "tso"], 0).contains("--api-version 2"));
+    let ignored = first_line(&["--api-version=1", "--keyspace", "orders", "tso"], 0);
+    assert!(ignored.contains("--api-version 2"));
     assert!(first_line(&["member", "remove", "5"], 1).contains("no member has the id 5"));
     server.ctl(&["--api-version", "2", "raw", "set", "k", "v"]).done();
     assert_eq!(server.ctl(&["--api-version", "2", "raw", "ls"]).done(), "k\tv\n");

@@ -272,7 +272,9 @@ pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Client, CliEr
         return Err(CliError::usage("backup and restore cover all keyspaces, despite --keyspace")
             .with_hint("use --only-keyspace to select one"));
     }
-    connection.connect(Options { api_version: ApiVersion::V1, ..connection.options() }).await
+    connection
+        .connect_exactly(Options { api_version: ApiVersion::V1, ..connection.options() })
+        .await
 }
 
 /// Connects, and returns the job for that cluster.

@@ -45,7 +45,7 @@ pub(super) async fn run(
     // Transactions are settled in all keyspaces, so the flag for the API version is not needed.
     let api_version = client.scheduler().api_version().await?;
     let options = kiva_client::Options { api_version, ..connection.options() };
-    let client = connection.connect(options).await?;
+    let client = connection.connect_exactly(options).await?;
     let recovery =
         kiva_server::recovery::connect(client.clone(), connection.dialer()?, connection.timeout);
     let recovery = recovery.await.map_err(exit::from_store_recovery)?;

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use kiva_base::{Key, Timestamp};
-use kiva_client::{Client, CommitError, TxnReadError};
-use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
+use kiva_client::{ApiVersion, Client, CommitError, TxnReadError};
+use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, show_hex};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
@@ -102,7 +102,7 @@ fn settle_command(start_ts: Timestamp, key: &Key, connection: &ConnectionArgs) -
     };
     let schedulers = quote(&connection.schedulers.join(","));
     let command = format!("kiva ctl txn settle {} {key} --schedulers {schedulers}", start_ts.0);
-    if connection.api_version == ApiVersionArg::V2 {
+    if connection.api_version() == ApiVersion::V2 {
         format!("{command} --api-version 2 --keyspace {}", quote(&connection.keyspace))
     } else {
         command
