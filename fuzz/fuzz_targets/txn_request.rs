@@ -7,7 +7,7 @@ use kiva_txn_service::token;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    for method in ["begin", "get", "scan", "commit", "settle", "watch"] {
+    for method in ["begin", "get", "scan", "commit", "settle", "watch", "hold"] {
         if let Err(error) = check_json(method, data) {
             assert!(matches!(error.name(), "invalid" | "too_large"), "{error:?}");
         }

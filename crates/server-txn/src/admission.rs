@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 use kiva_base::byte_queue::{ByteLimit, BytePermit, ByteQueue};
+use kiva_client::FeedGroup;
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::memory::call::CallMemory;
 use kiva_txn_service::{SeenCommits, TxnError};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{CALL_MEMORY, WATCHES_MAX};
+use crate::limits::{CALL_MEMORY, WATCH_BUFFER_UNITS, WATCH_MEMORY, WATCH_UNITS};
 
 /// Context of a call, from the port that has received it.
 pub(crate) struct CallOrigin {
@@ -31,7 +31,8 @@ pub(crate) struct ServerLimits {
     /// Apart from that of commits, so that reads that wait for locks cannot keep those out.
     pub(crate) reads: CallBudget,
     pub(crate) commits: CallBudget,
-    watches: Arc<Semaphore>,
+    watches: ByteQueue,
+    pub(crate) feeds: FeedGroup,
     pub(crate) seen_commits: SeenCommits,
 }
 
@@ -43,17 +44,19 @@ impl ServerLimits {
         Self {
             reads: CallBudget::new(memory),
             commits: CallBudget::new(memory),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+            watches: ByteQueue::new(ByteLimit::Hard(WATCH_UNITS * memory)),
+            feeds: FeedGroup::new(WATCH_BUFFER_UNITS * memory),
             seen_commits: SeenCommits::default(),
         }
     }
 
     /// Counts a watch until the permit is dropped.
-    pub(crate) fn admit_watch(&self) -> Result<OwnedSemaphorePermit, TxnError> {
-        self.watches.clone().try_acquire_owned().map_err(|_| {
+    pub(crate) fn admit_watch(&self) -> Result<BytePermit, TxnError> {
+        self.watches.try_take(WATCH_MEMORY).ok_or_else(|| {
+            let limit = self.watches.limit() / WATCH_MEMORY;
             TxnError::Unavailable(format!(
-                "the server has its limit of {WATCHES_MAX} watches: use another server, or fewer \
-                 and wider ranges"
+                "the server has its limit of {limit} watches: use another server, more memory, or \
+                 fewer and wider ranges"
             ))
         })
     }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, OnceLock};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use kiva_base::{EncodedKey, IgnorePoison, Key};
+use kiva_base::{ClusterId, EncodedKey, IgnorePoison, Key};
 use kiva_client::{ApiVersion, Client, ConnectError, KeyMode, Options, Ports};
 use kiva_net::Dialer;
 use kiva_server_rpc::runtime::random_seed;
@@ -39,12 +39,18 @@ pub(crate) struct Keyspace {
 pub(crate) struct Keyspaces {
     cluster: Option<ClusterAccess>,
     ports: OnceLock<Result<Ports, ConnectError>>,
+    cluster_id: OnceLock<ClusterId>,
     known: Mutex<BTreeMap<String, Keyspace>>,
 }
 
 impl Keyspaces {
     pub(crate) fn new(cluster: Option<ClusterAccess>) -> Self {
-        Self { cluster, ports: OnceLock::new(), known: Mutex::default() }
+        Self {
+            cluster,
+            ports: OnceLock::new(),
+            cluster_id: OnceLock::new(),
+            known: Mutex::default(),
+        }
     }
 
     /// Returns the client of a keyspace. The empty name is the default one.
@@ -60,6 +66,19 @@ impl Keyspaces {
         Ok(known.entry(name.to_owned()).or_insert(keyspace).clone())
     }
 
+    /// Returns the id of the server's cluster.
+    pub(crate) async fn cluster_id(&self) -> Result<ClusterId, TxnError> {
+        if let Some(id) = self.cluster_id.get() {
+            return Ok(*id);
+        }
+        let ask = async {
+            let probe = Client::with_ports(self.ports()?, options()).await?;
+            let members = probe.scheduler().members().await?;
+            Ok(*self.cluster_id.get_or_init(|| members.cluster))
+        };
+        Box::pin(ask).await
+    }
+
     /// Waits until the transactions that have ended are rid of their locks.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
         let known = self.known.lock().ignore_poison().clone();
@@ -67,15 +86,18 @@ impl Keyspaces {
         timeout(CLEANUP_WAIT_MAX, all).map(drop)
     }
 
-    async fn connect(&self, name: &str) -> Result<Keyspace, TxnError> {
+    fn ports(&self) -> Result<Ports, TxnError> {
         let cluster = self.cluster.as_ref().ok_or_else(|| TxnError::invalid(NO_STORES))?;
+        let open = || Ports::over(cluster.dialer.clone(), cluster.schedulers.clone(), &options());
+        Ok(self.ports.get_or_init(open).clone()?)
+    }
+
+    async fn connect(&self, name: &str) -> Result<Keyspace, TxnError> {
         if name.len() > KEYSPACE_NAME_SIZE_MAX {
             return Err(TxnError::invalid("no keyspace has such a long name"));
         }
-        // One connection per store is enough, because each core has its own.
-        let mut options = Options { connections: 1, seed: random_seed(), ..Options::default() };
-        let open = || Ports::over(cluster.dialer.clone(), cluster.schedulers.clone(), &options);
-        let ports = self.ports.get_or_init(open).clone()?;
+        let mut options = options();
+        let ports = self.ports()?;
         let probe = Client::with_ports(ports.clone(), options.clone()).await?;
         options.api_version = probe.scheduler().api_version().await?;
         if !name.is_empty() && name != options.keyspace {
@@ -91,4 +113,9 @@ impl Keyspaces {
         let Key(prefix) = EncodedKey(first).decode().expect("the client has encoded it");
         Ok(Keyspace { client, prefix })
     }
+}
+
+fn options() -> Options {
+    // One connection per store is enough, because each core has its own.
+    Options { connections: 1, seed: random_seed(), ..Options::default() }
 }

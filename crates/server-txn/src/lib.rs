@@ -39,8 +39,9 @@ pub struct TxnHost {
 }
 
 impl TxnHost {
-    /// Creates the service, with `memory` bytes each for the reads and the commits in progress.
-    /// Without a cluster it refuses every call. It connects at its first call.
+    /// Creates the service, with `memory` bytes as the unit of its limits: one each for the reads
+    /// and the commits in progress. Without a cluster it refuses every call. It connects at its
+    /// first call.
     pub fn new(cluster: Option<ClusterAccess>, memory: usize, shutdown: Shutdown) -> Self {
         Self { cluster, limits: Arc::new(ServerLimits::new(memory)), shutdown }
     }

@@ -23,6 +23,9 @@ use crate::admission::{CallOrigin, ServerLimits};
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::{rights, wire};
 
+/// Header with the id of the cluster, in responses and optionally in requests.
+const CLUSTER_HEADER: &str = "kiva-cluster";
+
 /// Service on one runtime.
 pub(crate) struct TxnService {
     pub(crate) keyspaces: Keyspaces,
@@ -31,6 +34,17 @@ pub(crate) struct TxnService {
 }
 
 impl TxnService {
+    /// Returns the id of the cluster, unless the [header](CLUSTER_HEADER) of a request has another.
+    async fn check_cluster(&self, header: Option<&[u8]>) -> Result<u64, TxnError> {
+        let expected = header.map(wire::cluster_id).transpose()?;
+        let own = self.until_shutdown(self.keyspaces.cluster_id()).await?.get();
+        let Some(other) = expected.filter(|id| *id != own) else { return Ok(own) };
+        Err(TxnError::WrongCluster(format!(
+            "the server belongs to cluster {own}, not {other}: after a restore, forget what you \
+             have read and connect again"
+        )))
+    }
+
     pub(crate) async fn begin(
         &self,
         origin: CallOrigin,

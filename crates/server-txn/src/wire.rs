@@ -1,17 +1,23 @@
 //! Validation of requests, which gRPC and JSON share.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, Order, Timestamp};
 use kiva_client::Priority;
 use kiva_kv::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use kiva_proto::kivatxnpb::mutation::Op;
 use kiva_proto::kivatxnpb::{
-    CommitRequest, GetRequest, Mutation, Range, ScanRequest, SettleRequest, WatchRequest,
+    CommitRequest, GetRequest, HoldRequest, Mutation, Range, ScanRequest, SettleRequest,
+    WatchRequest,
 };
 use kiva_txn_service::limits::PAGE_PAIRS_MAX;
 use kiva_txn_service::{KeyWrite, TxnError, ValidCommit, ValidGet, ValidScan, ValidSettle, token};
 
-use crate::limits::BOUND_SIZE_MAX;
+use crate::limits::{BOUND_SIZE_MAX, HOLD_NAME_SIZE_MAX};
+
+/// Barrier that advances garbage collection instead. The inner client would have the right to that.
+const COLLECTOR_BARRIER: &str = "gc_worker";
 
 /// Valid start of a watch.
 pub(crate) struct ValidWatch {
@@ -64,6 +70,26 @@ pub(crate) fn watch(request: WatchRequest) -> Result<ValidWatch, TxnError> {
         with_snapshot: request.snapshot,
         with_old_values: request.old_values,
     })
+}
+
+/// Returns the timestamp and the TTL of a GC barrier; `None` for its removal.
+pub(crate) fn hold(request: &HoldRequest) -> Result<Option<(Timestamp, Duration)>, TxnError> {
+    if !(1..=HOLD_NAME_SIZE_MAX).contains(&request.name.len()) {
+        return Err(TxnError::invalid("the name of a hold is empty, or too long"));
+    }
+    if request.name == COLLECTOR_BARRIER {
+        return Err(TxnError::invalid("this name is reserved: give the hold another one"));
+    }
+    match (timestamp(request.ts)?, request.ttl_seconds) {
+        (Some(ts), ttl @ 1..) => Ok(Some((ts, Duration::from_secs(ttl.into())))),
+        (None, 0) => Ok(None),
+        _ => Err(TxnError::invalid("a hold has a `ts`, unless a `ttl_seconds` of 0 removes it")),
+    }
+}
+
+pub(crate) fn cluster_id(header: &[u8]) -> Result<u64, TxnError> {
+    let id = str::from_utf8(header).ok().and_then(|text| text.parse().ok());
+    id.ok_or_else(|| TxnError::invalid("the header `kiva-cluster` is no decimal id"))
 }
 
 /// Decodes the token of a request, if it has one.

@@ -12,7 +12,7 @@ use kiva_txn_service::token;
 const MUTATIONS: usize = 3_000;
 
 /// A request to each method, with all of its fields.
-const VALID: [(&str, &str); 6] = [
+const VALID: [(&str, &str); 7] = [
     ("begin", r#"{"retry":"AQgF","keyspace":"shop","encoding":"text"}"#),
     ("get", r#" {"start_ts":"7","keys":["YQ==",""],"encoding":"base64"}"#),
     ("scan", r#"{"start_ts":7,"range":{"start":"a","end":null},"limit":5000,"reverse":true}"#),
@@ -23,6 +23,7 @@ const VALID: [(&str, &str); 6] = [
         {"op":"min","key":"d","operand":"-7"},{"op":"put_commit_ts","key":"e"}],
         "reads":[{"key":"a"},{"prefix":"p"},{}],"scanned":[{"end":"z"}],"retry":"AQgF"}"#,
     ),
+    ("hold", r#"{"name":"cache","ts":"7","ttl_seconds":60}"#),
     ("settle", r#"{"start_ts":18446744073709551614,"key":"a"}"#),
     ("watch", r#"{"range":{"prefix":"a"},"after":"0","snapshot":true,"old_values":true}"#),
 ];
@@ -99,6 +100,8 @@ fn each_wrong_request_is_told_what_is_wrong() {
         ("commit", &mutation(r#""op":"add","value":"1""#), "have `operand`"),
         ("commit", &mutation(r#""op":"set""#), "unknown variant `set`"),
         ("commit", &mutation(r#""op":"add","operand":9223372036854775808"#), "outside the range"),
+        ("hold", r#"{"name":"cache","ttl_seconds":60}"#, "has a `ts`"),
+        ("hold", r#"{"name":"gc_worker","ts":7,"ttl_seconds":60}"#, "reserved"),
         ("settle", r#"{"key":"a"}"#, "missing field `start_ts`"),
         ("watch", "{}", "missing field `range`"),
         ("put", "{}", "no such method"),

@@ -33,6 +33,9 @@ pub enum TxnError {
     /// The request or its response exceeds a limit.
     #[error("{0}")]
     TooLarge(String),
+    /// The caller has talked to another cluster before.
+    #[error("{0}")]
+    WrongCluster(String),
 }
 
 impl TxnError {
@@ -91,6 +94,7 @@ impl TxnError {
             Self::Denied(_) => "denied",
             Self::TooOld(_) => "too_old",
             Self::TooLarge(_) => "too_large",
+            Self::WrongCluster(_) => "wrong_cluster",
         }
     }
 }

@@ -88,7 +88,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
     ("kivapb.Meeting", Node, "Introduce CheckMember"),
-    ("kivatxnpb.Txn", Client, "Begin Get Scan Commit Settle Watch"),
+    ("kivatxnpb.Txn", Client, "Begin Get Scan Commit Settle Watch Hold"),
     ("kivaetcdpb.Forwarding", Node, "Forward"),
     (
         "tinykvpb.TinyKv",

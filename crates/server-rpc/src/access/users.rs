@@ -103,6 +103,12 @@ impl Caller {
         }
     }
 
+    /// Returns the start of the stored names of its GC barriers. A user who is no administrator has
+    /// one, and so cannot move or remove any other barrier.
+    pub fn barrier_prefix(&self) -> Option<String> {
+        self.restricted_name().map(|user| format!("{user:?}/"))
+    }
+
     /// Returns the name of the user, if the policy restricts what it may do.
     pub fn restricted_name(&self) -> Option<&str> {
         self.check(|_| Err(String::new())).err().map(|_| &*self.identity.name)

@@ -85,6 +85,7 @@ pub fn txn_method(path: &str) -> Option<&'static str> {
         "commit" => "Commit",
         "settle" => "Settle",
         "watch" => "Watch",
+        "hold" => "Hold",
         _ => return None,
     })
 }

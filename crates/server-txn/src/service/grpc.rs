@@ -9,7 +9,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use kiva_proto::kivatxnpb::txn_server::{Txn, TxnServer};
 use kiva_proto::kivatxnpb::{
     BeginRequest, BeginResponse, CommitRequest, CommitResponse, GetRequest, GetResponse,
-    ScanRequest, ScanResponse, SettleRequest, SettleResponse, WatchRequest, WatchResponse,
+    HoldRequest, HoldResponse, ScanRequest, ScanResponse, SettleRequest, SettleResponse,
+    WatchRequest, WatchResponse,
 };
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::grpc::gateway::TXN_GRPC_PREFIX;
@@ -20,7 +21,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
 use crate::admission::CallOrigin;
-use crate::service::TxnService;
+use crate::service::{CLUSTER_HEADER, TxnService};
 
 /// Trailer with the [name](TxnError::name) of an error. It tells the errors of the service from
 /// those of the connection, which have the same status codes.
@@ -46,12 +47,21 @@ pub(crate) fn routes(service: Arc<TxnService>) -> Router {
     Router::new().route(&format!("{TXN_GRPC_PREFIX}{{*method}}"), axum::routing::any(serve))
 }
 
-fn origin<T>(request: &Request<T>) -> CallOrigin {
-    CallOrigin::of(request.extensions())
-}
-
-fn respond<T>(result: Result<T, TxnError>) -> Served<T> {
-    result.map(Response::new).map_err(status)
+impl GrpcTxn {
+    /// Checks the cluster of a request, and calls its method.
+    async fn serve<'a, T, R, F: Future<Output = Result<R, TxnError>>>(
+        &'a self,
+        request: Request<T>,
+        method: impl FnOnce(&'a TxnService, CallOrigin, T) -> F,
+    ) -> Served<R> {
+        let (headers, extensions, message) = request.into_parts();
+        let expected = headers.get(CLUSTER_HEADER).map(MetadataValue::as_bytes);
+        let cluster = self.0.check_cluster(expected).await.map_err(status)?;
+        let result = method(&self.0, CallOrigin::of(&extensions), message).await;
+        let mut response = Response::new(result.map_err(status)?);
+        response.metadata_mut().insert(CLUSTER_HEADER, cluster.into());
+        Ok(response)
+    }
 }
 
 fn status(error: TxnError) -> Status {
@@ -68,6 +78,7 @@ fn status(error: TxnError) -> Status {
         TxnError::Denied(_) => Code::PermissionDenied,
         TxnError::TooOld(_) => Code::OutOfRange,
         TxnError::TooLarge(_) => Code::ResourceExhausted,
+        TxnError::WrongCluster(_) => Code::FailedPrecondition,
     };
     Status::with_metadata(code, error.to_string(), trailers)
 }
@@ -75,28 +86,32 @@ fn status(error: TxnError) -> Status {
 #[tonic::async_trait]
 impl Txn for GrpcTxn {
     async fn begin(&self, request: Request<BeginRequest>) -> Served<BeginResponse> {
-        respond(self.0.begin(origin(&request), request.into_inner()).await)
+        self.serve(request, TxnService::begin).await
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Served<GetResponse> {
-        respond(self.0.get(origin(&request), request.into_inner()).await)
+        self.serve(request, TxnService::get).await
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Served<ScanResponse> {
-        respond(self.0.scan(origin(&request), request.into_inner()).await)
+        self.serve(request, TxnService::scan).await
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Served<CommitResponse> {
-        respond(self.0.commit(origin(&request), request.into_inner()).await)
+        self.serve(request, TxnService::commit).await
     }
 
     async fn settle(&self, request: Request<SettleRequest>) -> Served<SettleResponse> {
-        respond(self.0.settle(origin(&request), request.into_inner()).await)
+        self.serve(request, TxnService::settle).await
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Served<BoxStream<WatchResponse>> {
-        let events = self.0.watch(origin(&request), request.into_inner()).await.map_err(status)?;
-        let responses = events.map_ok(|event| WatchResponse { event: Some(event) });
-        Ok(Response::new(responses.map_err(status).boxed()))
+        let message = |event| WatchResponse { event: Some(event) };
+        let response = self.serve(request, TxnService::watch).await?;
+        Ok(response.map(|events| events.map_ok(message).map_err(status).boxed()))
+    }
+
+    async fn hold(&self, request: Request<HoldRequest>) -> Served<HoldResponse> {
+        self.serve(request, TxnService::hold).await
     }
 }

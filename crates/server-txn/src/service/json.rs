@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::header::{ALLOW, CONTENT_TYPE};
+use axum::http::request::Parts;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
@@ -22,13 +23,15 @@ use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
 use kiva_txn_service::TxnError;
 
 use crate::admission::CallOrigin;
-use crate::service::TxnService;
+use crate::service::{CLUSTER_HEADER, TxnService};
 use crate::wire;
 use decode::JsonCall;
 use encode::EventFormat;
 
 const JSON: &str = "application/json";
 const JSON_LINES: &str = "application/x-ndjson";
+/// Header without which nginx keeps the lines of a watch until it has some kilobytes.
+const NO_BUFFERING: (&str, &str) = ("x-accel-buffering", "no");
 
 /// Returns the routes of all methods.
 pub(crate) fn routes(service: Arc<TxnService>) -> Router {
@@ -48,6 +51,7 @@ pub fn check_json(method: &str, body: &[u8]) -> Result<(), TxnError> {
         JsonCall::Commit(it) => wire::priority(&it.retry).and(wire::commit(it)).map(drop),
         JsonCall::Settle(it) => wire::settle(it).map(drop),
         JsonCall::Watch(it) => wire::watch(it).map(drop),
+        JsonCall::Hold(it) => wire::hold(&it).map(drop),
     }
 }
 
@@ -62,29 +66,33 @@ async fn serve(service: Arc<TxnService>, request: Request<Body>) -> Response {
         return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")], refusal(&error))
             .into_response();
     }
-    let served = execute(&service, CallOrigin::of(&head.extensions), method, body).await;
+    let served = execute(&service, &head, method, body).await;
     served.unwrap_or_else(|error| refusal(&error))
 }
 
 async fn execute(
     service: &TxnService,
-    origin: CallOrigin,
+    head: &Parts,
     method: &str,
     body: Body,
 ) -> Result<Response, TxnError> {
+    let origin = CallOrigin::of(&head.extensions);
     let (call, encoding) = decode::call(method, &read_body(&origin, body).await?)?;
+    let expected = head.headers.get(CLUSTER_HEADER).map(|it| it.as_bytes());
+    let cluster = [(CLUSTER_HEADER, service.check_cluster(expected).await?)];
     let response = match call {
         JsonCall::Begin(it) => encode::begin(&service.begin(origin, it).await?),
         JsonCall::Get(it) => encode::get(&service.get(origin, it).await?, encoding)?,
         JsonCall::Scan(it) => encode::scan(&service.scan(origin, it).await?, encoding)?,
         JsonCall::Commit(it) => encode::commit(&service.commit(origin, it).await?),
         JsonCall::Settle(it) => encode::settle(&service.settle(origin, it).await?),
+        JsonCall::Hold(it) => encode::hold(service.hold(origin, it).await?),
         JsonCall::Watch(it) => {
             let format = EventFormat { encoding, with_old_values: it.old_values };
-            return Ok(lines(service.watch(origin, it).await?, format));
+            return Ok((cluster, lines(service.watch(origin, it).await?, format)).into_response());
         }
     };
-    Ok(([(CONTENT_TYPE, JSON)], response).into_response())
+    Ok((cluster, [(CONTENT_TYPE, JSON)], response).into_response())
 }
 
 /// Reads a body, and reserves memory for its decoded fields. The port counts its bytes, and answers
@@ -125,7 +133,7 @@ fn lines(events: BoxStream<'static, Result<Event, TxnError>>, format: EventForma
             Err(error) => (Ok(encode::error_event(&error)), None),
         })
     });
-    ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(chunks)).into_response()
+    ([(CONTENT_TYPE, JSON_LINES)], [NO_BUFFERING], Body::from_stream(chunks)).into_response()
 }
 
 fn refusal(error: &TxnError) -> Response {
@@ -137,6 +145,7 @@ fn refusal(error: &TxnError) -> Response {
         TxnError::Denied(_) => StatusCode::FORBIDDEN,
         TxnError::TooOld(_) => StatusCode::GONE,
         TxnError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+        TxnError::WrongCluster(_) => StatusCode::PRECONDITION_FAILED,
     };
     (status, [(CONTENT_TYPE, JSON)], encode::error(error)).into_response()
 }

@@ -1,25 +1,28 @@
 //! Change feeds as streams of responses. A feed reads only when its caller asks for an event, so a
-//! slow caller costs no more memory than a fast one.
+//! slow caller costs no more memory than a fast one. All feeds of a server are one group, and so
+//! share their requests.
 
 use std::vec;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use kiva_auth::Permission::Read;
-use kiva_base::{Clock, KeyRange, Timestamp};
-use kiva_client::{CommittedTxn, Feed, FeedEvent, KeyChange, KvPair};
+use kiva_base::byte_queue::BytePermit;
+use kiva_base::{Clock, KeyRange, Moment, Timestamp};
+use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
 use kiva_proto::kivatxnpb::watch_response::Event;
-use kiva_proto::kivatxnpb::{self as message, WatchRequest};
+use kiva_proto::kivatxnpb::{self as message, HoldRequest, HoldResponse, WatchRequest};
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::runtime::Shutdown;
 use kiva_txn_service::{TxnError, pair_size};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::{TxnService, encode_pairs};
 use crate::admission::CallOrigin;
 use crate::keyspaces::Keyspace;
-use crate::limits::{SNAPSHOT_EVENT_SIZE_MAX, WATCH_BUFFER_SIZE, WATCH_IDLE_INTERVAL};
+use crate::limits::{
+    SNAPSHOT_EVENT_SIZE_MAX, WATCH_BUFFER_SIZE, WATCH_SILENCE_MAX, WATCH_SILENCE_MIN,
+};
 use crate::rights;
 use crate::wire::{self, ValidWatch};
 
@@ -32,7 +35,7 @@ struct ServedWatch {
     snapshot: (Timestamp, vec::IntoIter<KvPair>),
     /// Position of the feed, if no other event has followed it.
     resolved: Option<Timestamp>,
-    _slot: OwnedSemaphorePermit,
+    _slot: BytePermit,
 }
 
 /// Caller of a watch, with the keys that it has to be allowed to read.
@@ -51,8 +54,8 @@ impl TxnService {
     ) -> Result<BoxStream<'static, Result<Event, TxnError>>, TxnError> {
         let keyspace = self.keyspace(&request.keyspace).await?;
         let ValidWatch { range, after, with_snapshot, with_old_values } = wire::watch(request)?;
-        let mut builder = keyspace.client.watch(range.clone());
-        let access = WatchAccess { caller: origin.caller, keyspace, range };
+        let mut builder = keyspace.client.watch(range.clone()).in_group(&self.limits.feeds);
+        let access = WatchAccess { caller: origin.caller.clone(), keyspace, range };
         access.check()?;
         let _slot = self.limits.admit_watch()?;
         builder = builder.with_resets().with_buffer_size(WATCH_BUFFER_SIZE);
@@ -65,8 +68,10 @@ impl TxnService {
         if with_old_values {
             builder = builder.with_old_values();
         }
+        // After a restart all watches come back at once.
+        let _starting = self.limits.reads.admit(&origin, 0).await?;
         let watch = ServedWatch {
-            feed: self.until_shutdown(builder.start()).await?,
+            feed: self.until_shutdown(Box::pin(builder.start())).await?,
             access,
             shutdown: self.shutdown.clone(),
             snapshot: Default::default(),
@@ -81,11 +86,33 @@ impl TxnService {
         });
         Ok(events.boxed())
     }
+
+    /// Sets or removes a GC barrier. The caller has to move it, because the server cannot know how
+    /// many of its events are still in buffers on their way.
+    pub(crate) async fn hold(
+        &self,
+        origin: CallOrigin,
+        request: HoldRequest,
+    ) -> Result<HoldResponse, TxnError> {
+        let barrier = wire::hold(&request)?;
+        let scheduler = self.keyspace(&request.keyspace).await?.client.scheduler();
+        let prefix = origin.caller.as_ref().and_then(Caller::barrier_prefix);
+        let name = prefix.unwrap_or_default() + &request.name;
+        let update = async {
+            match barrier {
+                Some((ts, ttl)) => scheduler.set_gc_barrier(&name, ts, ttl).await?,
+                None => scheduler.remove_gc_barrier(&name).await?,
+            }
+            Ok::<_, FeedError>(HoldResponse {})
+        };
+        self.until_shutdown(update).await
+    }
 }
 
 impl ServedWatch {
     async fn next(&mut self) -> Result<Event, TxnError> {
-        let mut idle = SystemClock.sleep(WATCH_IDLE_INTERVAL);
+        let silent_since = SystemClock.now();
+        let mut idle = SystemClock.sleep(WATCH_SILENCE_MAX);
         loop {
             let has_pairs = !self.snapshot.1.as_slice().is_empty();
             let event = tokio::select! {
@@ -93,10 +120,10 @@ impl ServedWatch {
                 () = self.shutdown.requested() => return Err(TxnError::stopping()),
                 () = async {}, if has_pairs => Some(self.snapshot_part()),
                 () = &mut idle => {
-                    idle = SystemClock.sleep(WATCH_IDLE_INTERVAL);
+                    idle = SystemClock.sleep(WATCH_SILENCE_MAX);
                     self.resolved.map(|ts| Event::Resolved(ts.0))
                 }
-                event = self.feed.next() => self.on_event(event?)?,
+                event = self.feed.next() => self.on_event(event?, silent_since)?,
             };
             // After the wait, so that nothing is sent that was committed after a revocation.
             self.access.check()?;
@@ -107,12 +134,17 @@ impl ServedWatch {
     }
 
     /// Returns the response to an event of the feed, unless it can wait.
-    fn on_event(&mut self, event: Option<FeedEvent>) -> Result<Option<Event>, TxnError> {
+    fn on_event(
+        &mut self,
+        event: Option<FeedEvent>,
+        silent_since: Moment,
+    ) -> Result<Option<Event>, TxnError> {
         let was_idle = self.resolved.take().is_some();
         Ok(match event {
             Some(FeedEvent::Resolved(ts)) => {
                 self.resolved = Some(ts);
-                (!was_idle).then_some(Event::Resolved(ts.0))
+                let is_due = SystemClock.now().since(silent_since) >= WATCH_SILENCE_MIN;
+                (is_due || !was_idle).then_some(Event::Resolved(ts.0))
             }
             Some(FeedEvent::Snapshot { version, pairs }) => {
                 self.snapshot = (version, pairs.into_iter());

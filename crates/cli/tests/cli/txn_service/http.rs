@@ -55,6 +55,7 @@ impl JsonApi {
             "invalid" => 400,
             "denied" => 403,
             "conflict" => 409,
+            "too_old" => 410,
             "too_large" => 413,
             "unavailable" => 503,
             _ => 504,

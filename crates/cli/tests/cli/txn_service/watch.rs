@@ -57,13 +57,9 @@ async fn a_range_deletion_arrives_as_a_reset() {
 }
 
 #[tokio::test]
-async fn watches_are_limited_and_end_with_their_server() {
+async fn watches_end_with_their_server() {
     let (cluster, member, store) = start().await;
-    // An empty range costs the stores nothing.
-    let request = json!({"range": {"start": "a", "end": "a"}});
-    let mut watches = join_all((0..256).map(|_| store.watch(request.clone()))).await;
-    store.refused("watch", request.clone(), "unavailable", "limit of 256 watches").await;
-    watches.push(member.watch(request).await);
+    let watches = join_all([&member, &store].map(|api| api.watch(json!({"range": {}})))).await;
 
     assert!(cluster.signal(Signal::TERM).status.success());
     for mut watch in watches {

@@ -123,12 +123,11 @@ impl SchedulerService {
     }
 }
 
-/// Returns the name under which a barrier is stored. That of a user who is no administrator begins
-/// with the user's name, so that the user cannot move or remove any other.
+/// Returns the name under which a barrier is stored.
 fn barrier_name(sender: &Extensions, name: &[u8]) -> Vec<u8> {
-    match sender.get::<Caller>().and_then(Caller::restricted_name) {
+    match sender.get::<Caller>().and_then(Caller::barrier_prefix) {
         // Invalid names stay invalid.
-        Some(user) if !name.is_empty() => [format!("{user:?}/").as_bytes(), name].concat(),
+        Some(prefix) if !name.is_empty() => [prefix.as_bytes(), name].concat(),
         _ => name.to_vec(),
     }
 }

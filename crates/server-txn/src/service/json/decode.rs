@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use kiva_proto::kivatxnpb::mutation::Op;
 use kiva_proto::kivatxnpb::{
-    BeginRequest, CommitRequest, GetRequest, Mutation, Range, ScanRequest, SettleRequest,
-    WatchRequest,
+    BeginRequest, CommitRequest, GetRequest, HoldRequest, Mutation, Range, ScanRequest,
+    SettleRequest, WatchRequest,
 };
 use kiva_server_rpc::grpc::FIELDS_MAX;
 use kiva_server_rpc::memory::request::too_many_fields;
@@ -28,6 +28,7 @@ pub(super) enum JsonCall {
     Commit(CommitRequest),
     Settle(SettleRequest),
     Watch(WatchRequest),
+    Hold(HoldRequest),
 }
 
 /// Defines the body of each method, with the fields that all of them have. Those cannot be a struct
@@ -61,6 +62,7 @@ bodies! {
         retry: Option<String>
     }
     SettleBody { start_ts: JsonInteger, key: String }
+    HoldBody { name: String, ts: Option<JsonInteger>, ttl_seconds: JsonInteger }
     WatchBody {
         range: JsonRange,
         after: Option<JsonInteger>,
@@ -127,12 +129,13 @@ pub(super) fn call(method: &str, body: &[u8]) -> Result<(JsonCall, KeyEncoding),
         "commit" => parse::<CommitBody>(body)?.decode(),
         "settle" => parse::<SettleBody>(body)?.decode(),
         "watch" => parse::<WatchBody>(body)?.decode(),
+        "hold" => parse::<HoldBody>(body)?.decode(),
         _ => Err(unknown_method()),
     }
 }
 
 pub(super) fn unknown_method() -> TxnError {
-    TxnError::invalid("no such method: use begin, get, scan, commit, settle or watch")
+    TxnError::invalid("no such method: use begin, get, scan, commit, settle, watch or hold")
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, TxnError> {
@@ -245,6 +248,18 @@ impl WatchBody {
             old_values: self.old_values.unwrap_or_default(),
         };
         Ok((JsonCall::Watch(request), encoding))
+    }
+}
+
+impl HoldBody {
+    fn decode(self) -> Result<(JsonCall, KeyEncoding), TxnError> {
+        let request = HoldRequest {
+            keyspace: self.keyspace.unwrap_or_default(),
+            name: self.name,
+            ts: positive(self.ts, "ts")?,
+            ttl_seconds: self.ttl_seconds.get("ttl_seconds")?,
+        };
+        Ok((JsonCall::Hold(request), self.encoding.unwrap_or_default()))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use kiva_proto::kivatxnpb::watch_response::Event;
 use kiva_proto::kivatxnpb::{
-    BeginResponse, Change, CommitResponse, GetResponse, Pair, ScanResponse, SettleResponse,
+    BeginResponse, Change, CommitResponse, GetResponse, HoldResponse, Pair, ScanResponse,
+    SettleResponse,
 };
 use kiva_txn_service::TxnError;
 use serde_json::{Value, json};
@@ -41,6 +42,10 @@ pub(super) fn commit(response: &CommitResponse) -> String {
 
 pub(super) fn settle(response: &SettleResponse) -> String {
     line(&json!({ "committed": response.committed, "commit_ts": timestamp(response.commit_ts) }))
+}
+
+pub(super) fn hold(_: HoldResponse) -> String {
+    line(&json!({}))
 }
 
 /// Returns the lines of an event: one for each pair of a snapshot, otherwise one.

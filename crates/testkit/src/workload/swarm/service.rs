@@ -180,7 +180,7 @@ fn check_error(attempt: Attempt<'_>, error: &TxnError) {
         TxnError::Conflict { .. } | TxnError::Unknown(_) => !attempt.with(|txn| txn.is_read_only()),
         TxnError::TooOld(_) => attempt.shared.features.has(Gc),
         TxnError::Invalid(_) => attempt.accept_refusal(),
-        TxnError::Denied(_) | TxnError::TooLarge(_) => false,
+        TxnError::Denied(_) | TxnError::TooLarge(_) | TxnError::WrongCluster(_) => false,
     };
     if !is_allowed {
         attempt.fail(error);

@@ -3,6 +3,10 @@
 use kiva_client::{Client, Options};
 use kiva_proto::kivatxnpb::GetRequest;
 use kiva_proto::kivatxnpb::txn_client::TxnClient;
+use kiva_proto::pdpb::pd_client::PdClient;
+use kiva_proto::pdpb::{
+    GetMembersRequest, RequestHeader, UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
+};
 use serde_json::json;
 use tonic::Code;
 
@@ -89,8 +93,45 @@ async fn a_revoked_permission_ends_a_watch() {
 }
 
 #[tokio::test]
+async fn a_hold_keeps_garbage_collection_back_until_its_own_user_releases_it() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let mut scheduler = PdClient::new(channel(&it.dir.dialer("root"), &it.cluster.address));
+    let members = scheduler.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
+    let cluster_id = members.header.unwrap().cluster_id;
+    let header = Some(RequestHeader { cluster_id, ..Default::default() });
+    let root = it.api("root").await;
+    let ann = it.api("ann").await;
+    let mut collect = async || {
+        let request = UpdateServiceGcSafePointRequest {
+            header: header.clone(),
+            service_id: "gc_worker".into(),
+            ttl: i64::MAX,
+            safe_point: root.begin().await.as_str().unwrap().parse().unwrap(),
+        };
+        let oldest = scheduler.update_service_gc_safe_point(request).await.unwrap();
+        let safe_point = oldest.into_inner().min_safe_point;
+        let request = UpdateGcSafePointRequest { header: header.clone(), safe_point };
+        scheduler.update_gc_safe_point(request).await.unwrap();
+    };
+    let ts = root.write(vec![put("pub/1", "old")]).await;
+    let hold = json!({"name": "cache", "ts": ts, "ttl_seconds": 3_600});
+    let release = json!({"name": "cache", "ttl_seconds": 0});
+    let watch = json!({"range": {"prefix": "pub/"}, "after": ts});
+    root.ok("hold", hold.clone()).await;
+    root.write(vec![put("pub/1", "new")]).await;
+    ann.ok("hold", release.clone()).await;
+    collect().await;
+    assert_eq!(ann.watch(watch.clone()).await.next_change().await["changes"][0]["value"], "new");
+
+    root.ok("hold", release).await;
+    collect().await;
+    ann.refused("watch", watch, "too_old", "with a snapshot").await;
+    ann.refused("hold", hold, "too_old", "with a snapshot").await;
+}
+
+#[tokio::test]
 async fn keys_and_grants_belong_to_one_keyspace() {
-    let it = WithUsers::start(&["--stores", "1", "--api-version", "2"], "--api-version 2");
+    let it = WithUsers::start(&["--stores", "1", "--api-version", "2"], "");
     it.ctl("root", "keyspace add other --api-version 2").done();
     let root = it.api("root").await;
     let ann = it.api("ann").await;
