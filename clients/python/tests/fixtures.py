@@ -7,6 +7,8 @@ import http.server
 import inspect
 import json
 import os
+import random
+import socket
 import threading
 import unittest
 import uuid
@@ -19,11 +21,17 @@ from kiva_client import AsyncClient, AsyncSnapshot, Client, Transaction
 ADDRESSES = os.environ["KIVA_TEST_ADDRESSES"].split(",")
 
 
+def private_host() -> str:
+    """Returns an address of the loopback whose ports nobody else takes."""
+    return f"127.{random.randrange(256)}.{random.randrange(256)}.2"
+
+
 class Proxy(http.server.ThreadingHTTPServer):
     """Forwards calls to the first server.
 
     `faults` has for each method what happens to its next calls: "lose request", "lose answer",
-    "silence", an HTTP status that replaces the answer, or the type of a watch's last line.
+    "silence", "hold" until `released`, an HTTP status that replaces the answer, or the type of a
+    watch's last line.
     """
 
     def __init__(self) -> None:
@@ -31,8 +39,17 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.address = f"127.0.0.1:{self.server_port}"
         self.calls: list[tuple[str, dict[str, Any]]] = []
         self.faults: dict[str, list[str]] = {}
-        self.connections = 0
+        self.released = threading.Event()
+        self.sockets: list[socket.socket] = []
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    @property
+    def connections(self) -> int:
+        return len(self.sockets)
+
+    def close_connections(self) -> None:
+        for connection in self.sockets:
+            connection.shutdown(socket.SHUT_WR)
 
     def methods(self) -> list[str]:
         return [method for method, _ in self.calls]
@@ -47,7 +64,7 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
     server: Proxy
 
     def handle(self) -> None:
-        self.server.connections += 1
+        self.server.sockets.append(self.connection)
         with contextlib.suppress(OSError, http.client.HTTPException):
             super().handle()
 
@@ -57,6 +74,9 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         self.server.calls.append((method, json.loads(body)))
         faults = self.server.faults.get(method)
         fault = faults.pop(0) if faults else ""
+        if fault == "hold":
+            self.server.released.wait()
+            fault = ""
         self.close_connection = bool(fault)
         if fault == "silence":
             self.rfile.read()

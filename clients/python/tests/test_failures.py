@@ -4,8 +4,9 @@ import os
 import socket
 import ssl
 from pathlib import Path
+from unittest import mock
 
-from fixtures import ADDRESSES, Case
+from fixtures import ADDRESSES, Case, private_host
 from kiva_client import (
     Change,
     Commit,
@@ -17,8 +18,10 @@ from kiva_client import (
     Transaction,
     UnavailableError,
     UnknownOutcomeError,
+    WrongClusterError,
     tls_context,
 )
+from kiva_client.testing import Playground
 
 
 class Failures(Case):
@@ -102,6 +105,35 @@ class Failures(Case):
         self.assertRaises(InvalidError, next, events)
         self.assertEqual(self.proxy.methods(), ["watch", "watch"])
 
+    def test_a_client_and_its_watch_stay_with_their_cluster(self) -> None:
+        host = f"--host={private_host()}"
+        with Playground(host, port=2379) as first:
+            client = self.connect(first.address)
+            events = client.watch()
+            next(events)
+        address = self.enterContext(Playground(host, port=2379)).address
+        self.assertRaises(WrongClusterError, list, events)
+        self.assertRaisesRegex(WrongClusterError, "after a restore", client.put, "a", 1)
+        restarted = self.connect(address, cluster_id=client.cluster_id)
+        self.assertRaises(WrongClusterError, restarted.get, "a")
+
+        self.store({"a": 1})
+        mixed = self.connect([address, *ADDRESSES], cluster_id=self.rival.cluster_id)
+        self.assertEqual(mixed.get_int(self.key("a")), 1)
+
+    def test_a_hold_stays_behind_what_the_consumer_has_received(self) -> None:
+        name = self.prefix.decode()
+        received: list[int] = []
+        self.enterContext(mock.patch("kiva_client._feed.monotonic", lambda: 60 * len(received)))
+        events = self.client.watch(prefix=self.prefix, hold=name, hold_ttl=90)
+        while len(received) < 4:
+            event = next(events)
+            assert isinstance(event, Resolved)
+            received.append(event.ts)
+        self.client.release(name)
+        holds = [(it["ts"], it["ttl_seconds"]) for _, it in self.proxy.calls if "name" in it]
+        self.assertEqual(holds, [*((received[at], 90) for at in (0, 0, 0, 1)), (None, 0)])
+
     def test_tls_needs_a_certificate_and_keyspaces_are_apart(self) -> None:
         address = os.environ["KIVA_TEST_TLS_ADDRESS"]
         certs = Path(os.environ["KIVA_TEST_CERTS"])
@@ -113,6 +145,9 @@ class Failures(Case):
         self.assertIsInstance(pair, SnapshotPair)
         self.assertIsNone(self.connect(address, tls=tls).snapshot().get(self.key("n")))
 
+        self.assertRaisesRegex(InvalidError, "pass tls=", self.connect(address).timestamp)
+        plain = self.connect(ADDRESSES, tls=tls, timeout=2)
+        self.assertRaisesRegex(UnavailableError, "has no TLS", plain.timestamp)
         anonymous = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         with self.assertRaisesRegex(UnavailableError, "certificate verify failed"):
             self.connect(address, tls=anonymous, timeout=1).timestamp()

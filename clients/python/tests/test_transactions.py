@@ -4,19 +4,21 @@ import asyncio
 import random
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 from unittest import mock
 
 from fixtures import ADDRESSES, Case
 from kiva_client import (
+    JSON,
     AsyncClient,
     AsyncTransaction,
     ConflictError,
     InvalidError,
     Isolation,
+    Subspace,
     TooLargeError,
     Transaction,
 )
-from kiva_client._calls import Backoff
 
 
 class Transactions(Case):
@@ -148,16 +150,59 @@ class Transactions(Case):
             self.assertEqual(release[1]["mutations"], [])
         self.assertEqual(self.stored("a"), b"3")
 
-    def test_conflicts_end_at_the_timeout(self) -> None:
+    def test_the_timeout_of_a_run_counts_the_time_in_its_body(self) -> None:
+        attempts = []
+
         def body(txn: Transaction) -> None:
-            txn.get(self.key("a"))
+            value = txn.get(self.key("a"))
             self.store({"a": "rival"})
             txn.put(self.key("a"), "own")
+            attempts.append(value)
 
-        # A short timeout of the client would also cut off slow servers.
-        with mock.patch("kiva_client._transaction.Backoff", lambda *_: Backoff(0)):
-            self.assertRaises(ConflictError, self.client.run, body)
+        for module in ("_calls", "_run"):
+            clock = mock.patch(f"kiva_client.{module}.monotonic", lambda: 100 * len(attempts))
+            self.enterContext(clock)
+        self.assertRaises(ConflictError, self.client.run, body)
+        self.assertEqual(len(attempts), 1)
+        self.assertRaises(ConflictError, self.client.run, body, timeout=150)
+        self.assertEqual(len(attempts), 3)
         self.assertEqual(self.stored("a"), b"rival")
+
+    def test_a_client_reads_and_writes_tuples_and_json_by_itself(self) -> None:
+        client: Any = self.connect(ADDRESSES, codec=JSON)
+        own = Subspace((self.prefix,))
+        for number in (10, 9, 8):
+            client.put((self.prefix, number), {"é": number})
+        client.put((self.prefix + b"\0", 1), "outside")
+        client.delete(own[8])
+        client.put(own["count"], 1)
+        client.add(own["count"], -1)
+        self.assertEqual([client.get(own["count"]), client.get(own[8])], [0, None])
+        self.assertEqual(self.rival.get(own[9]), '{"é":9}'.encode())
+        pairs = [(*own.unpack(key), value) for key, value in client.scan(prefix=(self.prefix,))]
+        self.assertEqual(pairs, [("count", 0), (9, {"é": 9}), (10, {"é": 10})])
+
+    def test_wrong_types_are_refused_before_any_request(self) -> None:
+        mistakes: list[tuple[Callable[[Any], object], list[object]]] = [
+            (self.client.get, [7, None, ["a"], ("a", ["b"])]),
+            (self.client.get_many, ["ab", b"ab"]),
+            (lambda it: self.client.put("a", it), [1.5, None, {}, ("a",)]),
+            (lambda it: self.connect(ADDRESSES, codec=JSON).put("a", it), [None, b"", {1}]),
+            (lambda it: self.client.add("a", it), ["1", 0.5]),
+            (lambda it: self.client.scan(**it), [{"reverse": "no"}, {"limit": 1.5}, {"gte": "a"}]),
+            (self.client.snapshot, ["7", 7.0]),
+            (lambda it: self.connect(ADDRESSES, **it), [{"tls": True}, {"codec": "json"}]),
+            (self.rival.run, [lambda txn: (yield), asyncio.sleep]),
+        ]
+        for call, values in mistakes:
+            for value in values:
+                self.assertRaises(TypeError, call, value)
+        self.assertEqual(self.proxy.calls, [])
+
+    def test_a_scan_is_named_for_the_reservation_under_any_isolation(self) -> None:
+        self.attempts(lambda txn: list(txn.scan(prefix=self.prefix, limit=1)), "a", "snapshot")
+        (commit,) = self.proxy.commits()
+        self.assertEqual((commit["reads"], len(commit["scanned"])), ([], 1))
 
     def test_rivals_lose_no_update(self) -> None:
         def increment(txn: Transaction) -> None:
@@ -207,7 +252,7 @@ class AsyncTransactions(Transactions):
 
     def test_concurrent_first_reads_share_one_timestamp(self) -> None:
         async def body(txn: AsyncTransaction) -> int | None:
-            await asyncio.gather(txn.get(self.key("a")), txn.get(self.key("b")))
+            await asyncio.gather(txn.get(self.key("a")), anext(txn.scan(prefix=self.prefix), None))
             return txn.start_ts
 
         async def main() -> int | None:

@@ -1,35 +1,87 @@
-/** The client, and the attempts of a transaction. */
+/** The client. */
 
-import {
-  ConflictError,
-  InvalidError,
-  type KivaError,
-  UnavailableError,
-  UnknownOutcomeError,
-} from "./errors.js";
+import { isGeneratorFunction } from "node:util/types";
+import { bytes, type Codec, type Value } from "./codec.js";
+import { InvalidError } from "./errors.js";
 import { type WatchEvent, type WatchOptions, watch } from "./feed.js";
-import { type Data, encode, toBuffer, toBytes } from "./keys.js";
-import { Backoff, type ClientOptions, Servers } from "./servers.js";
-import { type Isolation, Snapshot, State, Transaction } from "./transaction.js";
+import { decode, type Key, toKey } from "./keys.js";
+import { checkOptions, checkType, type OptionTypes } from "./options.js";
+import { Run, type RunOptions } from "./run.js";
+import { type ServerOptions, Servers } from "./servers.js";
+import { type ReadAnswer, State } from "./state.js";
+import { type Pair, type ScanOptions, Snapshot, Transaction } from "./transaction.js";
 
-/** The servers order rivals, and a reservation holds the others up during this pause. */
-const CONFLICT_PAUSE_MS_MAX = 50;
-/** A reservation expires after some seconds, so a longer wait for its release gains nothing. */
-const RELEASE_MS = 1_000;
-
-/** Settings of a transaction. */
-export interface RunOptions {
-  /** "snapshot" by default. */
-  isolation?: Isolation;
+/** Settings of a client. */
+export interface ClientOptions<V = Buffer> extends ServerOptions {
+  /** Form of the values, such as `json`; by default they are bytes. */
+  codec?: Codec<V>;
 }
 
+const CLIENT_OPTIONS: OptionTypes<ClientOptions> = {
+  tls: "object",
+  keyspace: "string",
+  timeoutMs: "number",
+  maxConnections: "number",
+  clusterId: "bigint",
+  codec: "object",
+};
+
 /** Connections to a cluster. Idle ones do not keep the process alive. */
-export class Client {
+export class Client<V = Buffer> {
   readonly #servers: Servers;
+  readonly #codec: Codec<V>;
 
   /** Takes the addresses of scheduler members or stores, as a list or with commas. */
-  constructor(addresses: string | readonly string[], options: ClientOptions = {}) {
+  constructor(addresses: string | readonly string[], options: ClientOptions<V> = {}) {
+    checkOptions("a client", options, CLIENT_OPTIONS);
     this.#servers = new Servers(addresses, options);
+    this.#codec = options.codec ?? (bytes as Codec<unknown> as Codec<V>);
+    if (!this.#codec.encode || !this.#codec.decode) {
+      throw new InvalidError('a codec has encode and decode: import { json } from "kiva-client"');
+    }
+  }
+
+  /** Cluster that the client stays with; undefined until a server has named it. */
+  get clusterId(): bigint | undefined {
+    const { cluster } = this.#servers;
+    return cluster === undefined ? undefined : BigInt(cluster);
+  }
+
+  /** Returns the current value of a key; undefined if it is absent. */
+  async get(key: Key): Promise<V | undefined> {
+    const request = this.#servers.request("get", { keys: [toKey(key).toString("base64")] });
+    const pair = (await this.#servers.call<ReadAnswer>(request)).pairs[0];
+    return pair && this.#codec.decode(decode(pair.value));
+  }
+
+  /** Returns the current number in a key; 0 if it is absent. */
+  getBigInt(key: Key): Promise<bigint> {
+    return this.snapshot().getBigInt(key);
+  }
+
+  /** Returns the values of keys at one moment, in their order. */
+  getMany(keys: readonly Key[]): Promise<(V | undefined)[]> {
+    return this.snapshot().getMany(keys);
+  }
+
+  /** Yields the pairs of a range at one moment. */
+  scan(options: ScanOptions = {}): AsyncGenerator<Pair<V>, void> {
+    return this.snapshot().scan(options);
+  }
+
+  /** Sets a key, in a transaction of its own. */
+  put(key: Key, value: Value<V>, ...none: []): Promise<void> {
+    return this.run((txn) => txn.put(key, value, ...none));
+  }
+
+  /** Removes a key, in a transaction of its own. */
+  delete(key: Key): Promise<void> {
+    return this.run((txn) => txn.delete(key));
+  }
+
+  /** Adds to a number exactly once, in a transaction of its own. */
+  add(key: Key, operand: bigint | number): Promise<void> {
+    return this.run((txn) => txn.add(key, operand));
   }
 
   /**
@@ -38,102 +90,52 @@ export class Client {
    * The body runs again after a conflict or a failed commit, so it should have no other effects. If
    * it throws, nothing is written.
    */
-  async run<T>(body: (txn: Transaction) => T | Promise<T>, options: RunOptions = {}): Promise<T> {
-    const { isolation = "snapshot" } = options;
-    if (typeof options !== "object" || !["snapshot", "serializable"].includes(isolation)) {
-      throw new InvalidError('expected { isolation: "snapshot" } or { isolation: "serializable" }');
-    }
-    let retry: string | undefined;
-    let isReserved = false;
-    let backoff: Backoff | undefined;
+  async run<T>(
+    body: (txn: Transaction<V>) => T | Promise<T>,
+    options: RunOptions = {},
+  ): Promise<T> {
+    const run = new Run(this.#servers, options);
     try {
       for (;;) {
-        isReserved = retry !== undefined;
-        const startTs = isReserved ? await this.#begin(retry) : undefined;
-        const state = new State(this.#servers, startTs, isolation);
-        const began = performance.now();
-        let result: T;
-        try {
-          result = await body(new Transaction(state));
-        } finally {
-          state.hasEnded = true;
+        const result = await body(new Transaction(run.state, this.#codec));
+        if (result && isGeneratorFunction(body)) {
+          throw new InvalidError("a body cannot yield: return an array instead");
         }
-        // A body that runs makes progress.
-        if (backoff) backoff.deadline += performance.now() - began;
-        const [firstKey] = state.writes.keys();
-        if (firstKey === undefined) return result;
-        // A commit without a start timestamp could not be settled.
-        state.startTs ??= await this.#begin();
-        let failure: KivaError;
-        try {
-          const fields = { ...state.encode(), retry };
-          const answer = await this.#servers.call<{ commit_ts: string }>("commit", fields);
-          state.commitTs = BigInt(answer.commit_ts);
-          isReserved = false;
-          return result;
-        } catch (error) {
-          if (error instanceof UnknownOutcomeError) {
-            state.commitTs = await this.#settleOwn(state.startTs, toBuffer(firstKey));
-            if (state.commitTs !== undefined) return result;
-            const message = `the commit was rolled back after a failure: ${error.message}`;
-            failure = new UnavailableError(message, { cause: error });
-          } else if (error instanceof ConflictError) {
-            retry = error.retry ?? retry;
-            failure = error;
-          } else if (error instanceof UnavailableError) {
-            failure = error;
-          } else {
-            throw error;
-          }
-        }
-        backoff ??= new Backoff(this.#servers.timeoutMs, CONFLICT_PAUSE_MS_MAX);
-        await backoff.pause(failure);
+        if (await run.commit()) return result;
       }
     } finally {
-      // The reservation expires if this fails.
-      const release = { mutations: [], retry };
-      if (isReserved) await this.#servers.callOnce("commit", release, RELEASE_MS).catch(() => {});
+      await run.end();
     }
   }
 
   /** Returns a new timestamp, which sees all acknowledged commits. */
   timestamp(): Promise<bigint> {
-    return this.#begin();
+    return this.#servers.timestamp();
   }
 
   /** Returns the data at a timestamp; by default at the time of the first read. */
-  snapshot(ts?: bigint): Snapshot {
-    return new Snapshot(new State(this.#servers, ts));
+  snapshot(ts?: bigint): Snapshot<V> {
+    if (ts !== undefined) checkType("a timestamp", ts, "bigint");
+    return new Snapshot(new State(this.#servers, ts), this.#codec);
   }
 
   /** Decides an `UnknownOutcomeError`: the commit timestamp, or undefined for a rollback. */
-  async settle(startTs: bigint, key: Data): Promise<bigint | undefined> {
-    type Answer = { committed: boolean; commit_ts: string };
-    const fields = { start_ts: startTs, key: encode(toBytes(key)) };
-    const answer = await this.#servers.call<Answer>("settle", fields);
-    return answer.committed ? BigInt(answer.commit_ts) : undefined;
+  settle(startTs: bigint, key: Key): Promise<bigint | undefined> {
+    return this.#servers.settle(startTs, key);
   }
 
   /** Yields each commit in a range once, in commit order, even if servers fail. */
-  watch(options: WatchOptions = {}): AsyncGenerator<WatchEvent, void> {
-    return watch(this.#servers, options);
+  watch(options: WatchOptions = {}): AsyncGenerator<WatchEvent<V>, void> {
+    return watch(this.#servers, this.#codec, options);
+  }
+
+  /** Removes the GC barrier of a watch that will not resume. */
+  release(hold: string): Promise<void> {
+    return this.#servers.hold(hold, undefined, 0);
   }
 
   /** Closes the connections, also those of running calls, and refuses further calls. */
   close(): void {
     this.#servers.close();
-  }
-
-  async #begin(retry?: string): Promise<bigint> {
-    return BigInt((await this.#servers.call<{ start_ts: string }>("begin", { retry })).start_ts);
-  }
-
-  async #settleOwn(startTs: bigint, key: Buffer): Promise<bigint | undefined> {
-    try {
-      return await this.settle(startTs, key);
-    } catch (cause) {
-      const message = `the commit may have happened; settle it later: ${cause}`;
-      throw Object.assign(new UnknownOutcomeError(message, { cause }), { startTs, key });
-    }
   }
 }

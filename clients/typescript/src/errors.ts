@@ -23,6 +23,12 @@ export class UnavailableError extends KivaError {}
 /** Failure to connect, after which even a commit may go to another server. */
 export class NotSentError extends UnavailableError {}
 
+/** The pool had no connection for the call, which says nothing about the server. */
+export class BusyError extends UnavailableError {}
+
+/** Another cluster has the addresses, as after a restore. Only a new client may use it. */
+export class WrongClusterError extends KivaError {}
+
 /** Wrong request, such as an addition to a value that is no number. */
 export class InvalidError extends KivaError {}
 
@@ -43,6 +49,7 @@ const BY_CODE = new Map<unknown, typeof KivaError>([
   ["denied", DeniedError],
   ["too_old", TooOldError],
   ["too_large", TooLargeError],
+  ["wrong_cluster", WrongClusterError],
 ]);
 
 /** Refusals by a port or a proxy. Their other errors do not prove that nothing was executed. */
@@ -62,7 +69,9 @@ export interface ErrorFields {
 /** Returns the error that an answer or a line of a feed describes. */
 export function errorOf(status: number, fields: ErrorFields): KivaError {
   const Kind = BY_CODE.get(fields.code) ?? BY_STATUS.get(status) ?? UnknownOutcomeError;
-  const error = new Kind(fields.error ?? `HTTP status ${status}, not from the transaction service`);
+  // Messages are the only fields beyond ASCII.
+  const message = fields.error && Buffer.from(`${fields.error}`, "latin1").toString();
+  const error = new Kind(message ?? `HTTP status ${status}, not from the transaction service`);
   if (error instanceof ConflictError) error.retry = fields.retry;
   return error;
 }
@@ -73,6 +82,10 @@ export function decodeAnswer<T>(status: number, body: string): T {
   try {
     fields = JSON.parse(body);
   } catch {
+    // Servers and proxies name the protocol that they want.
+    if (status === 400 && body.includes("HTTPS")) {
+      throw new InvalidError("the server requires TLS: pass { tls: { ca, cert, key } }");
+    }
     throw errorOf(status, {});
   }
   if (typeof fields !== "object" || fields === null) throw errorOf(status, {});
@@ -82,5 +95,7 @@ export function decodeAnswer<T>(status: number, body: string): T {
 
 /** Returns true if another server may do better. */
 export function isServerFailure(error: unknown): error is KivaError {
-  return error instanceof UnavailableError || error instanceof UnknownOutcomeError;
+  return [UnavailableError, UnknownOutcomeError, WrongClusterError].some(
+    (it) => error instanceof it,
+  );
 }

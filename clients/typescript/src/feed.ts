@@ -1,14 +1,15 @@
 /** Events of the change feed, and its resumption. */
 
-import {
-  decodeAnswer,
-  type ErrorFields,
-  errorOf,
-  isServerFailure,
-  UnavailableError,
-} from "./errors.js";
-import { boundsOf, decode, encodeBounds, type KeyRange, toBuffer } from "./keys.js";
-import { Backoff, type Servers } from "./servers.js";
+import type { Codec } from "./codec.js";
+import { type ErrorFields, errorOf, InvalidError, isServerFailure } from "./errors.js";
+import { boundsOf, decode, encodeBounds, type KeyRange, RANGE_OPTIONS, toBuffer } from "./keys.js";
+import { checkOptions, type OptionTypes } from "./options.js";
+import { Failover, type Servers } from "./servers.js";
+
+/** Time for which a hold outlasts its last renewal, as with `kiva ctl watch`. */
+const HOLD_TTL_MS = 86_400_000;
+/** Each renewal is a write of the scheduler. */
+const HOLD_RENEWAL_MS = 10_000;
 
 /** Range and start of a watch. */
 export interface WatchOptions extends KeyRange {
@@ -20,27 +21,41 @@ export interface WatchOptions extends KeyRange {
   oldValues?: boolean;
   /** Ends the watch, which throws the signal's reason. */
   signal?: AbortSignal;
+  /** Name of a GC barrier, which lets the consumer pause or stop for `holdTtlMs`. */
+  hold?: string;
+  /** A day by default. */
+  holdTtlMs?: number;
 }
 
+const WATCH_OPTIONS: OptionTypes<WatchOptions> = {
+  ...RANGE_OPTIONS,
+  after: "bigint",
+  snapshot: "boolean",
+  oldValues: "boolean",
+  signal: "object",
+  hold: "string",
+  holdTtlMs: "number",
+};
+
 /** Write of a key. `value` is undefined for a delete, `oldValue` unless it was requested. */
-export interface Change {
+export interface Change<V = Buffer> {
   key: Buffer;
-  value: Buffer | undefined;
-  oldValue: Buffer | undefined;
+  value: V | undefined;
+  oldValue: V | undefined;
 }
 
 /** Event of a watch. */
-export type WatchEvent =
+export type WatchEvent<V = Buffer> =
   /** All writes of one transaction within the range, in key order. */
-  | { type: "commit"; startTs: bigint; commitTs: bigint; changes: Change[] }
+  | { type: "commit"; startTs: bigint; commitTs: bigint; changes: Change<V>[] }
   /** All commits up to `ts` were delivered, and none above. A watch can resume `after` it. */
   | { type: "resolved"; ts: bigint }
   /** A pair that exists at `ts`, at the start of a watch or after a reset. */
-  | { type: "snapshot"; ts: bigint; key: Buffer; value: Buffer }
+  | { type: "snapshot"; ts: bigint; key: Buffer; value: V }
   /** Forget the keys of this range: its pairs follow. An empty `end` is unbounded. */
   | { type: "reset"; start: Buffer; end: Buffer };
 
-type Commit = Extract<WatchEvent, { type: "commit" }>;
+type Commit<V> = Extract<WatchEvent<V>, { type: "commit" }>;
 
 interface CommitLine {
   type: "commit";
@@ -60,49 +75,59 @@ type Line =
  * Follows a range across servers. A commit is held back until a resolved timestamp covers it. So a
  * new connection can start at the last resolved timestamp, and repeats nothing that was delivered.
  */
-export async function* watch(
+export async function* watch<V>(
   servers: Servers,
+  codec: Codec<V>,
   options: WatchOptions,
-): AsyncGenerator<WatchEvent, void> {
+): AsyncGenerator<WatchEvent<V>, void> {
+  checkOptions("watch", options, WATCH_OPTIONS);
   const range = boundsOf(options);
+  const { hold: name, holdTtlMs = HOLD_TTL_MS, oldValues, signal } = options;
+  const hold = name === undefined ? undefined : new Hold(servers, name, holdTtlMs);
   let { after, snapshot } = options;
-  let backoff: Backoff | undefined;
+  let failover: Failover | undefined;
+  if (hold) after ??= await servers.timestamp();
+  await hold?.renew(after);
   for (;;) {
-    const address = servers.address;
-    const fields = { range: encodeBounds(range), after, snapshot, old_values: options.oldValues };
-    const held: Commit[] = [];
+    const fields = { after: after?.toString(), snapshot, old_values: oldValues };
+    const request = servers.request("watch", { range: encodeBounds(range), ...fields });
+    const unresolved: Commit<V>[] = [];
     let hasPartialSnapshot = false;
     try {
-      for await (const line of lines(servers.stream("watch", fields, { signal: options.signal }))) {
+      for await (const line of servers.lines<Line>(request, signal)) {
         if (line.type === "commit") {
-          hold(held, line);
+          addCommit(unresolved, line, codec);
         } else if (line.type === "resolved") {
           const ts = BigInt(line.ts);
-          if (ts !== after) backoff = undefined;
+          if (ts !== after) failover = undefined;
           after = ts;
           snapshot = hasPartialSnapshot = false;
-          yield* held.splice(0, held.findLastIndex((commit) => commit.commitTs <= ts) + 1);
+          yield* unresolved.splice(
+            0,
+            unresolved.findLastIndex((commit) => commit.commitTs <= ts) + 1,
+          );
           yield { type: "resolved", ts };
         } else if (line.type === "snapshot") {
           const ts = BigInt(line.ts);
-          backoff = undefined;
+          failover = undefined;
           if (snapshot) {
             after = ts;
             hasPartialSnapshot = true;
           }
-          yield { type: "snapshot", ts, key: decode(line.key), value: decode(line.value) };
+          const value = codec.decode(decode(line.value));
+          yield { type: "snapshot", ts, key: decode(line.key), value };
         } else if (line.type === "reset") {
           yield { type: "reset", start: decode(line.start), end: decode(line.end) };
         } else if (line.type === "error") {
           throw errorOf(200, line);
         }
+        if (hold) await hold.renew(after);
       }
-      throw new UnavailableError("the server has ended the stream");
     } catch (error) {
+      signal?.throwIfAborted();
       if (!isServerFailure(error)) throw error;
-      servers.leave(address);
-      backoff ??= new Backoff(servers.timeoutMs);
-      await backoff.pause(new UnavailableError(`${address}: ${error.message}`, { cause: error }));
+      failover ??= new Failover(servers, performance.now() + servers.timeoutMs);
+      await failover.onFailure(request.address, error);
     }
     // The rest of a snapshot would miss an import into the part that was delivered.
     if (hasPartialSnapshot) {
@@ -111,15 +136,16 @@ export async function* watch(
   }
 }
 
-function hold(held: Commit[], line: CommitLine): void {
+function addCommit<V>(unresolved: Commit<V>[], line: CommitLine, codec: Codec<V>): void {
   const startTs = BigInt(line.start_ts);
-  let commit = held.at(-1);
+  let commit = unresolved.at(-1);
   // A large transaction comes in consecutive parts.
   if (commit?.startTs !== startTs) {
     commit = { type: "commit", startTs, commitTs: BigInt(line.commit_ts), changes: [] };
-    held.push(commit);
+    unresolved.push(commit);
   }
-  const optional = (text?: string | null) => (typeof text === "string" ? decode(text) : undefined);
+  const optional = (text?: string | null) =>
+    typeof text === "string" ? codec.decode(decode(text)) : undefined;
   for (const { key, value, old_value } of line.changes) {
     commit.changes.push({
       key: decode(key),
@@ -129,12 +155,27 @@ function hold(held: Commit[], line: CommitLine): void {
   }
 }
 
-async function* lines(pieces: AsyncIterable<string>): AsyncGenerator<Line> {
-  let unfinished = "";
-  for await (const piece of pieces) {
-    const parts = piece.split("\n");
-    parts[0] = unfinished + parts[0];
-    unfinished = parts.pop() ?? "";
-    for (const part of parts) yield decodeAnswer<Line>(200, part);
+/** GC barrier of a watch. */
+class Hold {
+  #nextRenewal = -Infinity;
+  #atLastRenewal: bigint | undefined;
+
+  constructor(
+    private readonly servers: Servers,
+    private readonly name: string,
+    private readonly ttlMs: number,
+  ) {
+    if (!(ttlMs > 0 && ttlMs < Infinity)) throw new InvalidError("holdTtlMs must be above zero");
+  }
+
+  /**
+   * Renews it if that is due. The consumer has received all events up to `position`. It moves to
+   * the position of the last renewal, so the consumer has that long to save one.
+   */
+  async renew(position: bigint | undefined): Promise<void> {
+    if (performance.now() < this.#nextRenewal) return;
+    await this.servers.hold(this.name, this.#atLastRenewal ?? position, this.ttlMs);
+    this.#atLastRenewal = position;
+    this.#nextRenewal = performance.now() + Math.min(HOLD_RENEWAL_MS, this.ttlMs / 4);
   }
 }

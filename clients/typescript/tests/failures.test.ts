@@ -1,6 +1,7 @@
 /** Failover, lost commits, broken watches and TLS. */
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import {
@@ -9,8 +10,10 @@ import {
   InvalidError,
   type Transaction,
   UnknownOutcomeError,
+  WrongClusterError,
 } from "kiva-client";
-import { ADDRESSES, setting, setUp } from "./fixtures.js";
+import { startPlayground } from "kiva-client/testing";
+import { ADDRESSES, collect, setting, setUp } from "./fixtures.js";
 
 const count = (key: string) => (txn: Transaction) => {
   txn.add(key, 1n);
@@ -122,6 +125,43 @@ test("TLS needs a certificate, and keyspaces are apart", async (t) => {
   assert.equal(await shop.snapshot().getBigInt(prefix), 1n);
   assert.equal(await new Client(address, { tls }).snapshot().get(prefix), undefined);
   await assert.rejects(new Client(address, { tls: { ca: tls.ca } }).timestamp(), DeniedError);
+  await assert.rejects(new Client(address).timestamp(), /requires TLS: pass \{ tls/);
+  await assert.rejects(new Client(ADDRESSES, { tls, timeoutMs: 2000 }).timestamp(), /has no TLS/);
   const distrustful = new Client(address, { tls: {}, timeoutMs: 1000 });
   await assert.rejects(distrustful.timestamp(), /cannot connect.*certificate/);
+});
+
+test("a client and its watch stay with their cluster", async (t) => {
+  // Nobody else takes this port between the two clusters.
+  const place = { port: 2379, flags: [`--host=127.${randomBytes(2).join(".")}.2`] };
+  const first = await startPlayground(place);
+  const client = new Client(first.address);
+  const events = client.watch();
+  await events.next();
+  await first.close();
+  const second = await startPlayground(place);
+  t.after(second.close);
+  await assert.rejects(collect(events), WrongClusterError);
+  await assert.rejects(client.put("a", "1"), WrongClusterError);
+  const { clusterId } = client;
+  await assert.rejects(new Client(second.address, { clusterId }).get("a"), WrongClusterError);
+
+  const { prefix, rival, store } = await setUp(t);
+  await store({ a: 1n });
+  const mixed = new Client([second.address, ...ADDRESSES], { clusterId: rival.clusterId });
+  assert.equal(await mixed.getBigInt(`${prefix}a`), 1n);
+});
+
+test("a hold stays behind what the consumer has received", async (t) => {
+  const { client, prefix, proxy } = await setUp(t);
+  const received: string[] = [];
+  t.mock.method(performance, "now", () => received.length * 60_000);
+  for await (const event of client.watch({ prefix, hold: prefix, holdTtlMs: 90_000 })) {
+    if (event.type === "resolved" && received.push(`${event.ts}`) === 4) break;
+  }
+  await client.release(prefix);
+  const holds = proxy.fields
+    .filter((it) => it.name === prefix)
+    .map((it) => [it.ts, it.ttl_seconds]);
+  assert.deepEqual(holds, [...[0, 0, 0, 1].map((at) => [received[at], 90]), [undefined, 0]]);
 });

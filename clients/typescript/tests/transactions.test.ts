@@ -1,9 +1,7 @@
-/** Reads, writes and conflicts, and the program of the README. */
+/** Reads, writes and conflicts. */
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import {
   Client,
@@ -14,7 +12,7 @@ import {
   TooLargeError,
   type Transaction,
 } from "kiva-client";
-import { ADDRESSES, collect, setUp } from "./fixtures.js";
+import { collect, setUp } from "./fixtures.js";
 
 const padded = (number: number) => `${number}`.padStart(3, "0");
 
@@ -78,7 +76,7 @@ test("a snapshot keeps one timestamp, also for concurrent first reads", async (t
   const { client, prefix, proxy, store } = await setUp(t);
   await store({ a: "old" });
   const snapshot = client.snapshot();
-  await Promise.all([snapshot.get(`${prefix}b`), snapshot.get(`${prefix}c`)]);
+  await Promise.all([snapshot.get(`${prefix}b`), collect(snapshot.scan({ prefix }))]);
   const sent = proxy.fields.map((fields) => fields.start_ts);
   assert.deepEqual(sent, [undefined, undefined, `${snapshot.startTs}`]);
   await store({ a: "new" });
@@ -182,20 +180,20 @@ test("a retry that fails or only reads releases its reservation", async (t) => {
   assert.equal(await stored("a"), "3");
 });
 
-test("conflicts end at the timeout", async (t) => {
+test("the timeout of a run counts the time in its body", async (t) => {
   const { client, prefix, store, stored } = await setUp(t);
-  // A short timeout of the client would also cut off slow servers.
-  let now = 0;
-  t.mock.method(performance, "now", () => {
-    now += 60_000;
-    return now;
-  });
+  let attempts = 0;
+  t.mock.method(performance, "now", () => attempts * 100_000);
   const body = async (txn: Transaction) => {
     await txn.get(`${prefix}a`);
     await store({ a: "rival" });
     txn.put(`${prefix}a`, "own");
+    attempts++;
   };
   await assert.rejects(client.run(body), ConflictError);
+  assert.equal(attempts, 1);
+  await assert.rejects(client.run(body, { timeoutMs: 150_000 }), ConflictError);
+  assert.equal(attempts, 3);
   assert.equal(await stored("a"), "rival");
 });
 
@@ -221,13 +219,4 @@ test("large values pass, and refusals have their types", async (t) => {
   for (const addresses of ["", "localhost", "https://localhost:1", "localhost:99999"]) {
     assert.throws(() => new Client(addresses), InvalidError);
   }
-});
-
-test("the quick start prints what its comments say", () => {
-  const [, text = ""] = /```ts\n(.*?)```/s.exec(readFileSync("README.md", "utf8")) ?? [];
-  const input = text.replace("127.0.0.1:2379", `${ADDRESSES[0]}`);
-  assert.notEqual(input, text);
-  const options = { input, encoding: "utf8", timeout: 60_000 } as const;
-  const output = execFileSync(process.execPath, ["--input-type=module"], options);
-  assert.deepEqual(output.trim().split("\n"), text.match(/(?<=; \/\/ ).*/g));
 });

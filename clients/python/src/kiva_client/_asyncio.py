@@ -2,34 +2,27 @@
 
 import asyncio
 import contextlib
+import inspect
 import ssl
+from binascii import a2b_base64
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Self
+from typing import Generic, Self, overload
 
-from ._calls import (
-    CONNECT_SECONDS,
-    IDLE_CONNECTIONS_MAX,
-    TIMEOUT_SECONDS,
-    Address,
-    Data,
-    Fields,
-    Range,
-    Request,
-    Servers,
-    Steps,
-    T,
-)
-from ._errors import KivaError, NotSentError, UnavailableError, UnknownOutcomeError, decode_answer
-from ._feed import Event, Feed
-from ._fork import PerProcess
-from ._transaction import Isolation, Pair, Run, Scan, State, Writer, to_int
+from ._asyncio_pool import Pool
+from ._calls import CONNECTIONS_MAX, TIMEOUT_SECONDS, Servers, T, expect
+from ._codec import BYTES, Codec, V
+from ._errors import SERVER_FAILURES, DeniedError, KivaError, TooLargeError
+from ._feed import HOLD_TTL_SECONDS, Event, Feed
+from ._keys import Key, Range
+from ._run import Run, check_body
+from ._transaction import Isolation, Lookup, Pair, Scan, State, Writer, to_int
 
-# Bytes that must move within the allowed silence, so that a slow link is not taken for a dead one.
-PIECE_SIZE = 64 * 1024
+# Keys of merged gets. Values of 4 KiB then fill the largest response.
+BATCH_KEYS_MAX = 4000
 
 
-class AsyncClient:
-    """Connections to a cluster for the tasks of one event loop, with the arguments of `Client`."""
+class AsyncClient(Generic[V]):
+    """Connections to a cluster for asyncio, with the arguments of `Client`."""
 
     def __init__(
         self,
@@ -38,75 +31,170 @@ class AsyncClient:
         tls: ssl.SSLContext | None = None,
         keyspace: str = "",
         timeout: float = TIMEOUT_SECONDS,
+        codec: Codec[V] = BYTES,
+        max_connections: int = CONNECTIONS_MAX,
+        cluster_id: int | None = None,
     ) -> None:
-        self._servers = Servers(addresses, keyspace, timeout)
-        self._pool = _Pool(tls)
+        self._servers = Servers(
+            addresses,
+            tls=tls,
+            keyspace=keyspace,
+            timeout=timeout,
+            max_connections=max_connections,
+            cluster_id=cluster_id,
+        )
+        self._pool = Pool(self._servers)
+        expect("codec", codec, Codec)
+        self._codec = codec
+
+    @property
+    def cluster_id(self) -> int | None:
+        """Cluster that the client stays with; `None` until a server has named it."""
+        return self._servers.cluster
+
+    async def get(self, key: Key) -> V | None:
+        """Returns the current value of a key; `None` if it is absent."""
+        pairs = (await self._pool.drive(self._servers.get(key)))["pairs"]
+        return self._codec.decode(a2b_base64(pairs[0]["value"])) if pairs else None
+
+    async def get_int(self, key: Key) -> int:
+        """Returns the current number in a key; 0 if it is absent."""
+        return await self.snapshot().get_int(key)
+
+    async def get_many(self, keys: Iterable[Key]) -> list[V | None]:
+        """Returns the values of keys at one moment, in their order."""
+        return await self.snapshot().get_many(keys)
+
+    def scan(
+        self,
+        start: Key = b"",
+        end: Key = b"",
+        *,
+        prefix: Key | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncIterator[Pair[V]]:
+        """Yields the pairs of a range at one moment."""
+        return self.snapshot().scan(start, end, prefix=prefix, reverse=reverse, limit=limit)
+
+    async def put(self, key: Key, value: V | bytes | str | int) -> None:
+        """Sets a key, in a transaction of its own."""
+        await self.run(lambda txn: txn.put(key, value))
+
+    async def delete(self, key: Key) -> None:
+        """Removes a key, in a transaction of its own."""
+        await self.run(lambda txn: txn.delete(key))
+
+    async def add(self, key: Key, operand: int) -> None:
+        """Adds to a number exactly once, in a transaction of its own."""
+        await self.run(lambda txn: txn.add(key, operand))
+
+    @overload
+    async def run(
+        self,
+        body: "Callable[[AsyncTransaction[V]], Awaitable[T]]",
+        *,
+        isolation: Isolation = ...,
+        timeout: float | None = ...,
+    ) -> T: ...
+
+    @overload
+    async def run(
+        self,
+        body: "Callable[[AsyncTransaction[V]], T]",
+        *,
+        isolation: Isolation = ...,
+        timeout: float | None = ...,
+    ) -> T: ...
 
     async def run(
         self,
-        body: "Callable[[AsyncTransaction], Awaitable[T]]",
+        body: "Callable[[AsyncTransaction[V]], object]",
         *,
         isolation: Isolation = "snapshot",
-    ) -> T:
+        timeout: float | None = None,
+    ) -> object:
         """Runs `body` in a transaction, commits its writes exactly once, and returns its result.
 
         The body runs again after a conflict or a failed commit, so it should have no other effects.
-        If it raises, nothing is written. A task cancelled after its body may have committed.
+        No attempt begins more than `timeout` seconds after the call, by default the client's. If
+        the body raises, nothing is written. A task cancelled after its body may have committed.
         """
-        run = Run(self._servers, isolation)
+        run = Run(self._servers, isolation, timeout)
         try:
             while True:
-                state = await self._pool.drive(run.begin())
-                result = await body(AsyncTransaction(self._pool, state))
+                result = body(AsyncTransaction(self._pool, run.state, self._codec))
+                if result is not None and inspect.isawaitable(result):
+                    result = await result
+                check_body(body, result)
                 if await self._pool.drive(run.commit()):
                     return result
         finally:
-            await self._pool.drive(run.end())
+            if release := run.end():
+                await self._pool.drive(release)
 
     async def timestamp(self) -> int:
         """Returns a new timestamp, which sees all acknowledged commits."""
-        return await self._pool.drive(self._servers.begin())
+        return await self._pool.drive(self._servers.timestamp())
 
-    def snapshot(self, ts: int | None = None) -> "AsyncSnapshot":
+    def snapshot(self, ts: int | None = None) -> "AsyncSnapshot[V]":
         """Returns the data at a timestamp; by default at the time of the first read."""
-        return AsyncSnapshot(self._pool, State(self._servers, ts, isolation=None))
+        start_ts = None if ts is None else expect("a timestamp", ts, int)
+        return AsyncSnapshot(self._pool, State(self._servers, start_ts, None), self._codec)
 
-    async def settle(self, start_ts: int, key: Data) -> int | None:
+    async def settle(self, start_ts: int, key: Key) -> int | None:
         """Decides an `UnknownOutcomeError`: the commit timestamp, or `None` for a rollback."""
         return await self._pool.drive(self._servers.settle(start_ts, key))
 
     async def watch(
         self,
-        start: Data = b"",
-        end: Data = b"",
+        start: Key = b"",
+        end: Key = b"",
         *,
-        prefix: Data | None = None,
+        prefix: Key | None = None,
         after: int | None = None,
         snapshot: bool = False,
         old_values: bool = False,
-    ) -> AsyncGenerator[Event, None]:
+        hold: str | None = None,
+        hold_ttl: float = HOLD_TTL_SECONDS,
+    ) -> "AsyncGenerator[Event[V], None]":
         """Yields each commit in a range once, in commit order, even if servers fail.
 
         It begins `after` a timestamp, by default when the first event is requested. With `snapshot`
-        the pairs of that time come first.
+        the pairs of that time come first. `hold` names a GC barrier, which lets the consumer pause
+        or stop for `hold_ttl` seconds.
         """
-        feed = Feed(self._servers, Range.of(start, end, prefix), after, snapshot, old_values)
+        feed = Feed(
+            self._servers,
+            self._codec,
+            Range.of(start, end, prefix),
+            after=after,
+            snapshot=snapshot,
+            old_values=old_values,
+            hold=hold,
+            hold_ttl=hold_ttl,
+        )
+        await self._pool.drive(feed.renew_hold())
         while True:
             request = feed.request()
             try:
-                async with self._pool.exchange(request) as connection:
-                    while True:
-                        for event in feed.on_line(await connection.read_line()):
+                async with contextlib.aclosing(self._pool.lines(request)) as lines:
+                    async for line in lines:
+                        for event in feed.on_line(line):
                             yield event
-            except (UnavailableError, UnknownOutcomeError) as error:
-                events, pause = feed.on_failure(request, error)
-                for event in events:
+                        await self._pool.drive(feed.renew_hold())
+            except SERVER_FAILURES as error:
+                resets, pause = feed.on_failure(request, error)
+                for event in resets:
                     yield event
                 await asyncio.sleep(pause)
 
+    async def release(self, hold: str) -> None:
+        """Removes the GC barrier of a watch that will not resume."""
+        await self._pool.drive(self._servers.hold(hold, None, 0))
+
     async def close(self) -> None:
         """Closes the connections, and refuses further calls."""
-        self._servers.is_closed = True
         self._pool.close()
         # Transports close their sockets in the next turn of the loop.
         await asyncio.sleep(0)
@@ -118,212 +206,95 @@ class AsyncClient:
         await self.close()
 
 
-class AsyncSnapshot:
-    """Reads at one timestamp. They may run concurrently."""
+class AsyncSnapshot(Generic[V]):
+    """Reads at one timestamp. Gets that begin together are sent as one request."""
 
-    def __init__(self, pool: "_Pool", state: State) -> None:
+    def __init__(self, pool: Pool, state: State, codec: Codec[V]) -> None:
         self._pool = pool
         self._state = state
+        self._codec = codec
+        self._batch: _Batch | None = None
 
     @property
     def start_ts(self) -> int | None:
         """Timestamp of the reads; `None` until the first one has chosen it."""
         return self._state.start_ts
 
-    async def get(self, key: Data) -> bytes | None:
+    async def get(self, key: Key) -> V | None:
         """Returns the value of a key; `None` if it is absent."""
-        return (await self.get_many([key]))[0]
+        return (await self._read([key], self._codec))[0]
 
-    async def get_int(self, key: Data) -> int:
+    async def get_int(self, key: Key) -> int:
         """Returns the decimal number in a key; 0 if it is absent."""
-        return to_int(await self.get(key))
+        return to_int((await self._read([key], BYTES))[0])
 
-    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+    async def get_many(self, keys: Iterable[Key]) -> list[V | None]:
         """Returns the values of keys in their order, by one request."""
-        return await self._pool.drive(self._state.get_many(keys))
+        return await self._read(keys, self._codec)
 
     def scan(
         self,
-        start: Data = b"",
-        end: Data = b"",
+        start: Key = b"",
+        end: Key = b"",
         *,
-        prefix: Data | None = None,
+        prefix: Key | None = None,
         reverse: bool = False,
         limit: int | None = None,
-    ) -> AsyncIterator[Pair]:
+    ) -> AsyncIterator[Pair[V]]:
         """Yields the pairs from `start` up to but excluding `end`, or those with a prefix."""
         return self._pairs(Scan(self._state, Range.of(start, end, prefix), reverse, limit))
 
-    async def _pairs(self, scan: Scan) -> AsyncIterator[Pair]:
+    async def _pairs(self, scan: Scan) -> AsyncIterator[Pair[V]]:
         while not scan.is_finished:
-            for pair in await self._pool.drive(scan.next_page()):
+            for pair in await self._pool.drive(scan.next_page(self._codec)):
                 yield pair
 
+    async def _read(self, keys: Iterable[Key], codec: Codec[T]) -> list[T | None]:
+        lookup = Lookup(self._state, keys)
+        return lookup.values(await self._fetch(lookup.needed) if lookup.needed else {}, codec)
 
-class AsyncTransaction(AsyncSnapshot, Writer):
+    async def _fetch(self, keys: set[bytes]) -> dict[bytes, bytes]:
+        """Reads stored values, together with those that other tasks need in this turn."""
+        while True:
+            batch = self._batch
+            if batch and len(batch.keys) + len(keys) <= BATCH_KEYS_MAX:
+                batch.keys |= keys
+                await batch.ended.wait()
+            else:
+                batch = await self._send_batch(keys)
+            if isinstance(batch.result, dict):
+                return batch.result
+            if isinstance(batch.result, TooLargeError | DeniedError) and batch.keys != keys:
+                # The keys of the others may be the reason.
+                return await self._pool.drive(self._state.fetch(keys))
+            if batch.result:
+                raise batch.result
+
+    async def _send_batch(self, keys: set[bytes]) -> "_Batch":
+        batch = self._batch = _Batch(keys)
+        try:
+            try:
+                await asyncio.sleep(0)
+            finally:
+                if self._batch is batch:
+                    self._batch = None
+            batch.result = await self._pool.drive(self._state.fetch(batch.keys))
+        except KivaError as error:
+            batch.result = error
+        finally:
+            batch.ended.set()
+        return batch
+
+
+class AsyncTransaction(AsyncSnapshot[V], Writer[V]):
     """One attempt of `AsyncClient.run`. Its reads see its own writes."""
 
 
-class _Connection:
-    """HTTP/1.1 on a stream, because the standard library has no asynchronous client."""
+class _Batch:
+    """Gets of several tasks, which the first of them sends."""
 
-    def __init__(
-        self, address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        self.address = address
-        self.status = 0
-        self.is_reusable = False
-        self._reader = reader
-        self._writer = writer
-        self._silence = 0.0
-        self._body = bytearray()
-        # Unread bytes of the body, or of its current chunk.
-        self._left = 0
-        self._has_chunks = False
-
-    async def send(self, request: Request) -> None:
-        """Sends a request, and reads the head of its answer."""
-        self._silence = request.silence
-        head = (
-            f"POST {request.path} HTTP/1.1\r\nHost: {request.address}\r\n"
-            f"Content-Type: application/json\r\nContent-Length: {len(request.body)}\r\n\r\n"
-        )
-        message = head.encode() + request.body
-        for offset in range(0, len(message), PIECE_SIZE):
-            self._writer.write(message[offset : offset + PIECE_SIZE])
-            await self._wait(self._writer.drain())
-        answer = await self._wait(self._reader.readuntil(b"\r\n\r\n"))
-        first, *lines = answer.decode("latin-1").lower().splitlines()
-        headers = {name: value.strip() for name, _, value in (it.partition(":") for it in lines)}
-        self.status = int(first.partition(" ")[2][:3])
-        self._has_chunks = headers.get("transfer-encoding") == "chunked"
-        self._left = 0 if self._has_chunks else int(headers.get("content-length", 0))
-        has_end = self._has_chunks or "content-length" in headers
-        self.is_reusable = has_end and headers.get("connection") != "close"
-
-    async def read_body(self) -> bytes:
-        while await self._read_piece():
-            pass
-        return self._take(len(self._body))
-
-    async def read_line(self) -> bytes:
-        """Returns the next line of an endless answer; its end is an error."""
-        if self.status != 200:
-            decode_answer(self.status, await self.read_body())
-        searched = 0
-        while (end := self._body.find(b"\n", searched)) < 0:
-            searched = len(self._body)
-            if not await self._read_piece():
-                raise EOFError("the server has ended the stream")
-        return self._take(end + 1)
-
-    def is_open(self) -> bool:
-        return not self._reader.at_eof() and not self._writer.is_closing()
-
-    def close(self) -> None:
-        self._writer.transport.abort()
-
-    async def _read_piece(self) -> bool:
-        """Reads more of the body; false at its end."""
-        if self._has_chunks and not self._left:
-            self._left = int((await self._wait(self._reader.readline())).partition(b";")[0], 16)
-            self._has_chunks = self._left > 0
-            if not self._has_chunks:
-                await self._wait(self._reader.readline())
-        if not self._left:
-            return False
-        size = min(self._left, PIECE_SIZE)
-        self._body += await self._wait(self._reader.readexactly(size))
-        self._left -= size
-        if self._has_chunks and not self._left:
-            await self._wait(self._reader.readline())
-        return True
-
-    def _take(self, size: int) -> bytes:
-        taken = bytes(self._body[:size])
-        del self._body[:size]
-        return taken
-
-    async def _wait(self, operation: Awaitable[T]) -> T:
-        async with asyncio.timeout(self._silence):
-            return await operation
-
-
-class _Pool:
-    """HTTP connections, which are kept for the next request."""
-
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
-        self._tls = tls
-        self._pools = PerProcess(list[_Connection])
-        self._is_closed = False
-
-    async def drive(self, steps: Steps[T]) -> T:
-        """Executes the requests and pauses of an operation."""
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    answer = await self._step(step)
-                except KivaError as error:
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(answer)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-
-    @contextlib.asynccontextmanager
-    async def exchange(self, request: Request) -> AsyncIterator[_Connection]:
-        connection = self._take_idle(request.address) or await self._connect(request)
-        is_kept = False
-        try:
-            await connection.send(request)
-            yield connection
-            has_room = not self._is_closed and len(self._idle) < IDLE_CONNECTIONS_MAX
-            is_kept = has_room and connection.is_reusable
-        except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
-            # The other connections are most likely to the same server, and broken too.
-            self._close_idle()
-            raise UnknownOutcomeError(f"no answer: {str(error) or 'timed out'}") from error
-        finally:
-            if is_kept:
-                self._idle.append(connection)
-            else:
-                connection.close()
-
-    def close(self) -> None:
-        self._is_closed = True
-        self._close_idle()
-
-    @property
-    def _idle(self) -> list[_Connection]:
-        return self._pools.get()
-
-    async def _step(self, step: Request | float) -> Fields | None:
-        if not isinstance(step, Request):
-            await asyncio.sleep(step)
-            return None
-        async with self.exchange(step) as connection:
-            status = connection.status
-            body = await connection.read_body()
-        return decode_answer(status, body)
-
-    def _take_idle(self, address: Address) -> _Connection | None:
-        while self._idle:
-            connection = self._idle.pop()
-            if connection.address == address and connection.is_open():
-                return connection
-            connection.close()
-        return None
-
-    async def _connect(self, request: Request) -> _Connection:
-        try:
-            async with asyncio.timeout(min(CONNECT_SECONDS, request.silence)):
-                streams = await asyncio.open_connection(*request.address, ssl=self._tls)
-        except OSError as error:
-            raise NotSentError(f"cannot connect: {str(error) or 'timed out'}") from error
-        return _Connection(request.address, *streams)
-
-    def _close_idle(self) -> None:
-        while self._idle:
-            self._idle.pop().close()
+    def __init__(self, keys: set[bytes]) -> None:
+        self.keys = set(keys)
+        self.ended = asyncio.Event()
+        # Stays `None` if that task is cancelled. The others then start again.
+        self.result: dict[bytes, bytes] | KivaError | None = None

@@ -29,6 +29,14 @@ class NotSentError(UnavailableError):
     """Failure to connect, after which even a commit may go to another server."""
 
 
+class BusyError(UnavailableError):
+    """The pool had no connection for the call, which says nothing about the server."""
+
+
+class WrongClusterError(KivaError):
+    """Another cluster has the addresses, as after a restore. Only a new client may use it."""
+
+
 class InvalidError(KivaError):
     """Wrong request, such as an addition to a value that is no number."""
 
@@ -45,6 +53,9 @@ class TooLargeError(KivaError):
     """A request or its response is above the servers' limits."""
 
 
+# Errors after which another server may do better.
+SERVER_FAILURES = (UnavailableError, UnknownOutcomeError, WrongClusterError)
+
 _BY_CODE: dict[str, type[KivaError]] = {
     "conflict": ConflictError,
     "unknown": UnknownOutcomeError,
@@ -53,6 +64,7 @@ _BY_CODE: dict[str, type[KivaError]] = {
     "denied": DeniedError,
     "too_old": TooOldError,
     "too_large": TooLargeError,
+    "wrong_cluster": WrongClusterError,
 }
 
 # Refusals by a port or a proxy. Their other errors do not prove that nothing was executed.
@@ -62,6 +74,8 @@ _BY_STATUS: dict[int, type[KivaError]] = {
     403: DeniedError,
     413: TooLargeError,
 }
+
+_from_json = json.JSONDecoder().raw_decode
 
 
 def error_of(status: int, fields: dict[str, Any]) -> KivaError:
@@ -73,14 +87,32 @@ def error_of(status: int, fields: dict[str, Any]) -> KivaError:
     return error
 
 
-def decode_answer(status: int, body: bytes) -> dict[str, Any]:
+def decode_answer(status: int, body: bytearray) -> dict[str, Any]:
     """Returns the fields of a successful answer, and raises the error of any other."""
     try:
-        fields = json.loads(body)
+        fields, _ = _from_json(body.decode())
     except ValueError:
         fields = None
     if not isinstance(fields, dict):
+        # Servers and proxies name the protocol that they want.
+        if status == 400 and b"HTTPS" in body:
+            raise InvalidError("the server requires TLS: pass tls=tls_context(ca, cert, key)")
         raise error_of(status, {})
     if status != 200:
         raise error_of(status, fields)
     return fields
+
+
+def cannot_connect(cause: OSError) -> KivaError:
+    is_plain = getattr(cause, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+    reason = "the server has no TLS: leave out `tls=`" if is_plain else str(cause) or "timed out"
+    return NotSentError(f"cannot connect: {reason}")
+
+
+def no_answer(cause: Exception | str) -> KivaError:
+    return UnknownOutcomeError(f"no answer: {cause}")
+
+
+def pool_is_busy() -> KivaError:
+    hint = "make fewer calls at once, or raise max_connections"
+    return BusyError(f"all connections were busy until the timeout: {hint}")

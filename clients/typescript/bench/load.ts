@@ -1,0 +1,81 @@
+/**
+ * Measures what many reads and watches cost, for `cargo xtask figures`. Needs Linux.
+ *
+ * Arguments: a store's address, its process id, its memory budget in MiB, rounds, and the seconds of
+ * each. Prints a line for each measurement: its name, its figure, and the figure to compare with.
+ */
+
+import { readdirSync, readFileSync } from "node:fs";
+import http2 from "node:http2";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "kiva-client";
+
+const [address = "", pid, budgetMiB, rounds, seconds] = process.argv.slice(2);
+const maxConnections = 64;
+const client = new Client(address, { maxConnections });
+
+const prefixes = (count: number) => Array.from({ length: count }, (_, n) => `watched/${n}/`);
+const report = (...fields: unknown[]) => console.log(fields.join("\t"));
+const storeFile = (name: string) => readFileSync(`/proc/${pid}/${name}`, "utf8");
+
+/** Returns the store's share of a core in percent. Ticks would be too coarse for an idle one. */
+async function storeCpu(): Promise<number> {
+  const files = readdirSync(`/proc/${pid}/task`).map((thread) => `task/${thread}/schedstat`);
+  const usedNs = () => files.reduce((sum, file) => sum + Number.parseInt(storeFile(file), 10), 0);
+  const before = usedNs();
+  await sleep(1000 * Number(seconds));
+  return (usedNs() - before) / 1e7 / Number(seconds);
+}
+
+async function socketsOfReads(count: number): Promise<number> {
+  const files = () => readdirSync("/proc/self/fd").length;
+  const before = files();
+  await Promise.all(prefixes(count).map((key) => client.get(key)));
+  return files() - before;
+}
+
+/** Each of these watches has a connection of its own. */
+async function cpuOfWatches(count: number): Promise<number> {
+  const watches = prefixes(count).map((prefix) => client.watch({ prefix }));
+  // The first events come from each watch's own reads.
+  for (let event = 0; event < 3; event++) await Promise.all(watches.map((it) => it.next()));
+  const cpu = await storeCpu();
+  await Promise.all(watches.map((it) => it.return()));
+  return cpu;
+}
+
+/** Uses streams of HTTP/2, because as many connections would need a higher limit of open files. */
+async function peakMiBOfWatches(count: number): Promise<number> {
+  const session = http2.connect(`http://${address}`, { maxSessionMemory: 1024 });
+  const start = async (prefix: string) => {
+    const stream = session.request({ ":method": "POST", ":path": "/kiva/v1/txn/watch" });
+    stream.end(JSON.stringify({ range: { prefix } }));
+    const lines = createInterface(stream)[Symbol.asyncIterator]();
+    const waitFor = async (expected: string) => {
+      for (;;) {
+        const { type, error } = JSON.parse((await lines.next()).value);
+        if (error) throw new Error(error);
+        if (type === expected) return;
+      }
+    };
+    await waitFor("resolved");
+    return { waitFor };
+  };
+  const watches = [];
+  const waiting = prefixes(count);
+  while (waiting.length) watches.push(...(await Promise.all(waiting.splice(0, 500).map(start))));
+  await client.run((txn) => {
+    for (const prefix of prefixes(count)) txn.put(prefix, Buffer.alloc(256, "v"));
+  });
+  await Promise.all(watches.map((it) => it.waitFor("commit")));
+  session.destroy();
+  return Number(/VmHWM:\s*(\d+)/.exec(storeFile("status"))?.[1]) / 1024;
+}
+
+report("sockets for 2,000 concurrent reads; the bound", await socketsOfReads(2000), maxConnections);
+for (let round = 0; round < Number(rounds); round++) {
+  const one = await cpuOfWatches(1);
+  report("% of a core in a store: 250 idle watches; one", await cpuOfWatches(250), one);
+}
+report("MiB of a store with 10,000 watches; its budget", await peakMiBOfWatches(10_000), budgetMiB);

@@ -1,0 +1,99 @@
+/** The bounded connections of a client. */
+
+import { type ConnectionOptions, createSecureContext } from "node:tls";
+import { type Address, Connection, TIMER_MS_MAX } from "./connection.js";
+import { BusyError, InvalidError } from "./errors.js";
+
+/**
+ * Share of a pool. Commits, and requests for a turn, may wait in the server for a transaction that
+ * has its turn. If they could take all connections, that transaction would wait for them.
+ */
+export type Lane = "commits" | "turns" | "others";
+
+/** A call takes a place in its lane, and connects only if no connection is idle. */
+export class Pool {
+  readonly lanes: Record<Lane, Semaphore>;
+  readonly #tls: ConnectionOptions | undefined;
+  readonly #idle: Connection[] = [];
+  readonly #open = new Set<Connection>();
+
+  constructor(size: number, tls: ConnectionOptions | undefined) {
+    if (!Number.isInteger(size) || size < 3) {
+      throw new InvalidError("maxConnections must be a whole number, and at least 3");
+    }
+    const turns = Math.max(1, Math.floor(size / 8));
+    const commits = Math.floor((size - turns) / 2);
+    this.lanes = {
+      turns: new Semaphore(turns),
+      commits: new Semaphore(commits),
+      others: new Semaphore(size - turns - commits),
+    };
+    this.#tls = tls && { ...tls, secureContext: tls.secureContext ?? createSecureContext(tls) };
+  }
+
+  /** Returns an idle connection, or one that has yet to connect. */
+  take(address: Address): Connection {
+    for (let idle = this.#idle.pop(); idle; idle = this.#idle.pop()) {
+      if (idle.address === address && idle.isReady) return idle;
+      idle.close();
+    }
+    return this.open(address);
+  }
+
+  open(address: Address): Connection {
+    const connection = new Connection(address, this.#tls, () => this.#open.delete(connection));
+    this.#open.add(connection);
+    return connection;
+  }
+
+  keep(connection: Connection): void {
+    this.#idle.push(connection);
+  }
+
+  closeIdle(): void {
+    for (const connection of this.#idle.splice(0)) connection.close();
+  }
+
+  close(): void {
+    for (const connection of this.#open) connection.close();
+  }
+}
+
+/** Places that are given out in order of arrival. */
+class Semaphore {
+  readonly #waiters = new Set<() => void>();
+  /** Kept, because a new iterator would step over all deleted waiters. */
+  readonly #line = this.#waiters.values();
+
+  constructor(private free: number) {}
+
+  tryAcquire(): boolean {
+    if (this.free === 0) return false;
+    this.free--;
+    return true;
+  }
+
+  /** Waits for the next place that is released. */
+  wait(deadline: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const expire = () => {
+        this.#waiters.delete(grant);
+        const hint = "make fewer calls at once, or raise maxConnections";
+        reject(new BusyError(`all connections were busy until the timeout: ${hint}`));
+      };
+      const leftMs = Math.max(deadline - performance.now(), 0);
+      const timer = setTimeout(expire, Math.min(leftMs, TIMER_MS_MAX));
+      const grant = () => {
+        this.#waiters.delete(grant);
+        clearTimeout(timer);
+        resolve();
+      };
+      this.#waiters.add(grant);
+    });
+  }
+
+  release(): void {
+    if (this.#waiters.size === 0) this.free++;
+    else this.#line.next().value?.();
+  }
+}
