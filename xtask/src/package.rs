@@ -1,7 +1,7 @@
-//! Packages of the binary for Linux: a Debian package, an archive, and their checksums.
+//! Packages of the binary for Linux: a Debian package, an archive, wheels, and their checksums.
 //!
 //! The files besides the binary are in `packaging/`, whose script `check` installs and tries the
-//! result. Needs `strip`, `tar`, `gzip`, `sha256sum` and `dpkg-deb`.
+//! result. Needs `strip`, `tar`, `gzip`, `sha256sum`, `dpkg-deb`, and Python with pip.
 
 mod notices;
 
@@ -92,7 +92,12 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let platform = Platform::of(&fs::read(&stripped)?)?;
     let notices = notices::of_binary(root, &format!("{}-unknown-linux-gnu", platform.processor.0))?;
     let packer = Packer { root, out: &out, stage: &stage, platform, notices, plan };
-    let names = [packer.debian()?, packer.archive()?];
+    let mut names = vec![packer.debian()?, packer.archive()?];
+    if output(Command::new("python3").args(["-m", "pip", "--version"])).is_ok() {
+        names.extend([packer.server_wheel()?, packer.client_wheel()?]);
+    } else {
+        eprintln!("no wheels: they need Python 3.11 with pip");
+    }
     let sums = output(Command::new("sha256sum").args(&names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), sums)?;
     fs::remove_dir_all(&stage)?;
@@ -102,7 +107,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     Ok(true)
 }
 
-/// Input of both packages.
+/// Input of all packages.
 struct Packer<'a> {
     root: &'a Path,
     out: &'a Path,
@@ -174,6 +179,25 @@ impl Packer<'_> {
         let file = self.out.join(&name);
         output(Command::new("tar").args(flags).arg(file).arg(folder).current_dir(self.stage))?;
         Ok(name)
+    }
+
+    /// Builds the wheel with the binary, and returns its name.
+    fn server_wheel(&self) -> Result<String> {
+        let Platform { processor: (processor, _), glibc } = self.platform;
+        let notices = self.stage.join("THIRD-PARTY-LICENSES");
+        fs::write(&notices, &self.notices)?;
+        let mut pack = Command::new("python3");
+        pack.arg(self.root.join("packaging/server_wheel.py"));
+        pack.args([VERSION, &format!("manylinux_2_{glibc}_{processor}")]).arg(self.out);
+        pack.args([self.stage.join("kiva"), self.root.join("LICENSE"), notices]);
+        Ok(output(&mut pack)?.trim().to_owned())
+    }
+
+    /// Builds the wheel of the Python client, and returns its name.
+    fn client_wheel(&self) -> Result<String> {
+        let pip = ["-m", "pip", "wheel", "--no-deps", "./clients/python", "--wheel-dir"];
+        output(Command::new("python3").args(pip).arg(self.out).current_dir(self.root))?;
+        Ok(format!("kiva_client-{VERSION}-py3-none-any.whl"))
     }
 
     /// Lets the binary write its manual pages and completion scripts, if it runs on this machine.

@@ -3,6 +3,7 @@
 //! Each round times every row on every system, in rotating order, so that other load on the machine
 //! hits all of them. A ratio is taken within a round, and a table has medians.
 
+mod clients;
 mod contention;
 mod etcd;
 mod heartbeats;
@@ -28,6 +29,8 @@ enum Comparison {
     Go,
     /// Transactions beside PostgreSQL with synchronous standbys
     Postgres,
+    /// The clients for Python and TypeScript beside PostgreSQL's; watches, and a work queue
+    Clients,
     /// Transactions that compete for the same keys: 256 clients beside one
     Contention,
     /// `kiva etcd` beside --etcd
@@ -111,13 +114,17 @@ fn parse_replicas(value: &str) -> Result<usize> {
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let takes_etcd = matches!(plan.table, Comparison::Etcd | Comparison::EtcdLatency);
     ensure!(takes_etcd || plan.etcd.is_empty(), "--etcd needs --table etcd or etcd-latency");
-    let takes_postgres = matches!(plan.table, Comparison::Postgres);
-    ensure!(takes_postgres || plan.postgres.is_none(), "--postgres needs --table postgres");
+    let takes_postgres = matches!(plan.table, Comparison::Postgres | Comparison::Clients);
+    ensure!(
+        takes_postgres || plan.postgres.is_none(),
+        "--postgres needs --table postgres or clients"
+    );
     plan.common.run(root, "figures", |harness| match plan.table {
         Comparison::Kv => kv::compare(harness, plan, plan.client(harness), kv::WORKLOADS),
         Comparison::Shapes => kv::compare(harness, plan, plan.client(harness), kv::SHAPES),
         Comparison::Go => kv::compare(harness, plan, &go::build(root, "go/workloads")?, kv::BY_GO),
         Comparison::Postgres => postgres::compare(harness, plan),
+        Comparison::Clients => clients::compare(root, harness, plan),
         Comparison::Contention => contention::compare(harness, plan),
         Comparison::EtcdLatency => etcd::latency(harness, plan),
         Comparison::Etcd => etcd::compare(harness, plan),

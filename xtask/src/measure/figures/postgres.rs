@@ -3,7 +3,7 @@
 //! Both have the same numbers of keys and clients, keys of 16 bytes and values of 256. A key of
 //! PostgreSQL is a number of 16 digits in a text column, so that no statement has to format it.
 
-mod server;
+pub(super) mod server;
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

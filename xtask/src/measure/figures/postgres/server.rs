@@ -39,7 +39,7 @@ const SETTINGS: [&str; 13] = [
 ];
 
 /// PostgreSQL's programs, and who runs them.
-pub(super) struct Installation {
+pub(crate) struct Installation {
     programs: PathBuf,
     /// Ids of user and group, if this process is root's.
     owner: Option<(u32, u32)>,
@@ -47,7 +47,7 @@ pub(super) struct Installation {
 
 impl Installation {
     /// Uses the programs in a folder, or else Debian's newest.
-    pub(super) fn find(programs: Option<&Path>) -> Result<Self> {
+    pub(crate) fn find(programs: Option<&Path>) -> Result<Self> {
         let hint = "install the package `postgresql`, or name its `bin` folder with --postgres";
         let programs = programs.map(Path::to_owned).or_else(newest_of_debian).context(hint)?;
         for program in ["postgres", "initdb", "pg_basebackup", "psql", "pgbench"] {
@@ -95,18 +95,18 @@ fn newest_of_debian() -> Option<PathBuf> {
 }
 
 /// Running servers, which a drop stops.
-pub(super) struct PostgresCluster<'a> {
+pub(crate) struct PostgresCluster<'a> {
     installation: &'a Installation,
     folder: PathBuf,
     /// Port of the primary.
-    port: String,
+    pub(crate) port: String,
     /// Primary, then standbys.
     servers: Vec<Process>,
 }
 
 impl<'a> PostgresCluster<'a> {
     /// Starts servers in an empty folder, and waits until all standbys confirm commits.
-    pub(super) fn start(
+    pub(crate) fn start(
         installation: &'a Installation,
         replicas: usize,
         folder: &Path,
@@ -156,7 +156,7 @@ impl<'a> PostgresCluster<'a> {
     }
 
     /// Runs a statement, and returns its rows.
-    pub(super) fn query(&self, statement: &str) -> Result<String> {
+    pub(crate) fn query(&self, statement: &str) -> Result<String> {
         let flags = ["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement];
         Ok(output(self.client("psql").args(flags))?.trim().to_owned())
     }
