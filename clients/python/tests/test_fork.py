@@ -2,10 +2,13 @@
 
 import asyncio
 import multiprocessing
+import os
+import signal
 from collections.abc import Callable
 
-from fixtures import Case
-from kiva_client import AsyncClient, Commit
+from fixtures import Case, private_host
+from kiva_client import AsyncClient, Commit, UnavailableError
+from kiva_client.testing import Playground
 
 
 class Fork(Case):
@@ -51,3 +54,13 @@ class Fork(Case):
         self.in_child(expect_first_commit)
         self.store({"second": 2})
         expect_first_commit()
+
+    def test_a_playground_ends_when_its_owner_is_killed(self) -> None:
+        def start_and_die() -> None:
+            self.client.put(self.key("address"), Playground(f"--host={private_host()}").address)
+            os.kill(os.getpid(), signal.SIGKILL)
+
+        multiprocessing.get_context("fork").Process(target=start_and_die).start()
+        while not (address := self.stored("address")):
+            pass
+        self.assertRaises(UnavailableError, list, self.connect(address.decode(), timeout=2).watch())

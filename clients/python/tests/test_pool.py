@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from fixtures import ADDRESSES, Case
 from kiva_client import AsyncClient, Commit, TooLargeError, Transaction
 from kiva_client._http import Response
+from kiva_client._lane import Places
 
 
 class Pool(Case):
@@ -102,6 +103,18 @@ class AsyncPool(Pool):
         # The client also outlives its first event loop.
         asyncio.run(main())
         asyncio.run(main())
+
+
+class Lanes(unittest.TestCase):
+    def test_the_rivals_for_a_hot_key_let_others_pass(self) -> None:
+        lane = Places(0)
+        signals = [asyncio.Event() for _ in range(100)]
+        for number, granted in enumerate(signals):
+            keys = [b"order %d" % number, b"hot" if number < 99 else b"cold"]
+            self.enterContext(lane.waiting(granted, keys))
+        for _ in range(4):
+            lane.release()
+        self.assertEqual([at for at, it in enumerate(signals) if it.is_set()], [0, 1, 2, 99])
 
 
 class Http(unittest.TestCase):

@@ -35,7 +35,7 @@ export class Client<V = Buffer> {
   constructor(addresses: string | readonly string[], options: ClientOptions<V> = {}) {
     checkOptions("a client", options, CLIENT_OPTIONS);
     this.#servers = new Servers(addresses, options);
-    this.#codec = options.codec ?? (bytes as Codec<unknown> as Codec<V>);
+    this.#codec = options.codec || (bytes as Codec<unknown> as Codec<V>);
     if (!this.#codec.encode || !this.#codec.decode) {
       throw new InvalidError('a codec has encode and decode: import { json } from "kiva-client"');
     }
@@ -65,7 +65,7 @@ export class Client<V = Buffer> {
   }
 
   /** Yields the pairs of a range at one moment. */
-  scan(options: ScanOptions = {}): AsyncGenerator<Pair<V>, void> {
+  scan(options: ScanOptions<Key> = {}): AsyncGenerator<Pair<V>, void> {
     return this.snapshot().scan(options);
   }
 
@@ -115,8 +115,8 @@ export class Client<V = Buffer> {
 
   /** Returns the data at a timestamp; by default at the time of the first read. */
   snapshot(ts?: bigint): Snapshot<V> {
-    if (ts !== undefined) checkType("a timestamp", ts, "bigint");
-    return new Snapshot(new State(this.#servers, ts), this.#codec);
+    if (ts != null) checkType("a timestamp", ts, "bigint");
+    return new Snapshot(new State(this.#servers, ts == null ? undefined : BigInt(ts)), this.#codec);
   }
 
   /** Decides an `UnknownOutcomeError`: the commit timestamp, or undefined for a rollback. */
@@ -125,7 +125,7 @@ export class Client<V = Buffer> {
   }
 
   /** Yields each commit in a range once, in commit order, even if servers fail. */
-  watch(options: WatchOptions = {}): AsyncGenerator<WatchEvent<V>, void> {
+  watch(options: WatchOptions<Key> = {}): AsyncGenerator<WatchEvent<V>, void> {
     return watch(this.#servers, this.#codec, options);
   }
 

@@ -2,7 +2,16 @@
 
 import type { Codec } from "./codec.js";
 import { type ErrorFields, errorOf, InvalidError, isServerFailure } from "./errors.js";
-import { boundsOf, decode, encodeBounds, type KeyRange, RANGE_OPTIONS, toBuffer } from "./keys.js";
+import {
+  boundsOf,
+  type Data,
+  decode,
+  encodeBounds,
+  type Key,
+  type KeyRange,
+  RANGE_OPTIONS,
+  toBuffer,
+} from "./keys.js";
 import { checkOptions, type OptionTypes } from "./options.js";
 import { Failover, type Servers } from "./servers.js";
 
@@ -12,7 +21,7 @@ const HOLD_TTL_MS = 86_400_000;
 const HOLD_RENEWAL_MS = 10_000;
 
 /** Range and start of a watch. */
-export interface WatchOptions extends KeyRange {
+export interface WatchOptions<K extends Key = Data> extends KeyRange<K> {
   /** Delivers the commits above this timestamp; by default, from the request of the first event. */
   after?: bigint;
   /** First delivers the pairs that exist at the start. */
@@ -78,12 +87,12 @@ type Line =
 export async function* watch<V>(
   servers: Servers,
   codec: Codec<V>,
-  options: WatchOptions,
+  options: WatchOptions<Key>,
 ): AsyncGenerator<WatchEvent<V>, void> {
   checkOptions("watch", options, WATCH_OPTIONS);
   const range = boundsOf(options);
   const { hold: name, holdTtlMs = HOLD_TTL_MS, oldValues, signal } = options;
-  const hold = name === undefined ? undefined : new Hold(servers, name, holdTtlMs);
+  const hold = name == null ? undefined : new Hold(servers, name, holdTtlMs);
   let { after, snapshot } = options;
   let failover: Failover | undefined;
   if (hold) after ??= await servers.timestamp();

@@ -12,10 +12,10 @@ export type Data = string | Uint8Array;
 export type Key = Data | readonly Element[] | Subspace;
 
 /** Keys from `start` up to but excluding `end`, or those with a prefix; by default all. */
-export interface KeyRange {
-  start?: Key;
-  end?: Key;
-  prefix?: Key;
+export interface KeyRange<K extends Key = Data> {
+  start?: K;
+  end?: K;
+  prefix?: K;
 }
 
 export const RANGE_OPTIONS: OptionTypes<KeyRange> = { start: "key", end: "key", prefix: "key" };
@@ -55,7 +55,7 @@ export const toBuffer = (bytes: Bytes): Buffer => Buffer.from(bytes, "latin1");
 export const encode = (bytes: Bytes): string => toBuffer(bytes).toString("base64");
 export const decode = (text: string): Buffer => Buffer.from(text, "base64");
 
-export function boundsOf({ start, end, prefix }: KeyRange): Bounds {
+export function boundsOf({ start, end, prefix }: KeyRange<Key>): Bounds {
   if (prefix === undefined) return { start: toBytes(start ?? ""), end: toBytes(end ?? "") };
   if (start !== undefined || end !== undefined) {
     throw new InvalidError("a range has either a prefix, or a start and an end");

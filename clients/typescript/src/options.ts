@@ -19,11 +19,15 @@ export function checkOptions<T>(call: string, options: T, types: OptionTypes<T>)
       throw new InvalidError(`${call} has no option "${name}", only ${known()}`);
     }
     const value = options[name];
-    if (value !== undefined && types[name] !== "key") checkType(name, value, types[name]);
+    // As from `tls: isProduction && files`.
+    const isAbsent = value == null || (value === false && types[name] === "object");
+    if (!isAbsent && types[name] !== "key") checkType(name, value, types[name]);
   }
 }
 
 export function checkType(name: string, value: unknown, type: string): void {
+  // JSON keeps a saved timestamp as its digits. A number would be rounded.
+  if (type === "bigint" && typeof value === "string" && /^\d+$/.test(value)) return;
   const found: string = typeof value;
   if (found !== type) throw new InvalidError(`${name} must be ${type}, not ${typeName(value)}`);
 }

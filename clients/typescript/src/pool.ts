@@ -1,8 +1,9 @@
 /** The bounded connections of a client. */
 
 import { type ConnectionOptions, createSecureContext } from "node:tls";
-import { type Address, Connection, TIMER_MS_MAX } from "./connection.js";
-import { BusyError, InvalidError } from "./errors.js";
+import { type Address, Connection } from "./connection.js";
+import { InvalidError } from "./errors.js";
+import { Places } from "./lane.js";
 
 /**
  * Share of a pool. Commits, and requests for a turn, may wait in the server for a transaction that
@@ -12,7 +13,7 @@ export type Lane = "commits" | "turns" | "others";
 
 /** A call takes a place in its lane, and connects only if no connection is idle. */
 export class Pool {
-  readonly lanes: Record<Lane, Semaphore>;
+  readonly lanes: Record<Lane, Places>;
   readonly #tls: ConnectionOptions | undefined;
   readonly #idle: Connection[] = [];
   readonly #open = new Set<Connection>();
@@ -24,9 +25,9 @@ export class Pool {
     const turns = Math.max(1, Math.floor(size / 8));
     const commits = Math.floor((size - turns) / 2);
     this.lanes = {
-      turns: new Semaphore(turns),
-      commits: new Semaphore(commits),
-      others: new Semaphore(size - turns - commits),
+      turns: new Places(turns),
+      commits: new Places(commits),
+      others: new Places(size - turns - commits),
     };
     this.#tls = tls && { ...tls, secureContext: tls.secureContext ?? createSecureContext(tls) };
   }
@@ -56,44 +57,5 @@ export class Pool {
 
   close(): void {
     for (const connection of this.#open) connection.close();
-  }
-}
-
-/** Places that are given out in order of arrival. */
-class Semaphore {
-  readonly #waiters = new Set<() => void>();
-  /** Kept, because a new iterator would step over all deleted waiters. */
-  readonly #line = this.#waiters.values();
-
-  constructor(private free: number) {}
-
-  tryAcquire(): boolean {
-    if (this.free === 0) return false;
-    this.free--;
-    return true;
-  }
-
-  /** Waits for the next place that is released. */
-  wait(deadline: number): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const expire = () => {
-        this.#waiters.delete(grant);
-        const hint = "make fewer calls at once, or raise maxConnections";
-        reject(new BusyError(`all connections were busy until the timeout: ${hint}`));
-      };
-      const leftMs = Math.max(deadline - performance.now(), 0);
-      const timer = setTimeout(expire, Math.min(leftMs, TIMER_MS_MAX));
-      const grant = () => {
-        this.#waiters.delete(grant);
-        clearTimeout(timer);
-        resolve();
-      };
-      this.#waiters.add(grant);
-    });
-  }
-
-  release(): void {
-    if (this.#waiters.size === 0) this.free++;
-    else this.#line.next().value?.();
   }
 }

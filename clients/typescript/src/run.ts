@@ -40,7 +40,8 @@ export class Run {
     options: RunOptions,
   ) {
     checkOptions("run", options, { isolation: "string", timeoutMs: "number" });
-    const { isolation = "snapshot", timeoutMs = servers.timeoutMs } = options;
+    const isolation = options.isolation ?? "snapshot";
+    const timeoutMs = options.timeoutMs ?? servers.timeoutMs;
     if (isolation !== "snapshot" && isolation !== "serializable") {
       throw new InvalidError('the isolation is "snapshot" or "serializable"');
     }
@@ -100,6 +101,7 @@ export class Run {
   /** Returns the next start timestamp, or throws `failure` at the deadline. */
   async #waitForTurn(failure: KivaError): Promise<bigint> {
     const request = this.servers.request("begin", { retry: this.#retry }, this.#lane("turns"));
+    if (!this.#isReserved) request.contended = this.state.contendedKeys();
     this.#isReserved = true;
     try {
       return await this.servers.timestamp({ ...request, deadline: this.#deadline, isCutOff: true });

@@ -15,7 +15,7 @@ import {
   WrongClusterError,
 } from "./errors.js";
 import type { Response } from "./http.js";
-import { type Key, toKey } from "./keys.js";
+import { type Bytes, type Key, toKey } from "./keys.js";
 import { checkType } from "./options.js";
 import { type Lane, Pool } from "./pool.js";
 
@@ -54,6 +54,8 @@ export interface Request {
   deadline: number;
   /** True if the deadline also ends the wait for an answer. */
   isCutOff: boolean;
+  /** Keys for which it waits behind rivals. */
+  contended?: Bytes[];
   /** Chosen when it is sent, because the server may fail while it waits. */
   address: Address;
 }
@@ -143,7 +145,7 @@ export class Servers {
     const lane = this.#pool.lanes[request.lane];
     let connection: Connection | undefined;
     let response: Response;
-    if (!lane.tryAcquire()) await lane.wait(request.deadline);
+    if (!lane.tryTake()) await lane.wait(request.deadline, request.contended);
     try {
       const message = this.#route(request);
       connection = this.#pool.take(request.address);

@@ -16,7 +16,7 @@ import type { Servers } from "./servers.js";
 /** Keys of merged gets. Values of 4 KiB then fill the largest response. */
 const BATCH_KEYS_MAX = 4000;
 /** Servers reserve no more ranges than this. */
-const SCANNED_MAX = 64;
+const RESERVED_MAX = 64;
 
 /** Whether a commit checks only its writes for conflicts, or also its reads. */
 export type Isolation = "snapshot" | "serializable";
@@ -103,8 +103,17 @@ export class State {
     if (this.readKeys.size === 0 && this.scans.size === 0) return fields;
     const reads = this.isolation === "serializable" ? this.#allReads() : this.#readAtomicKeys();
     // Under any isolation, a body that takes the first key of a range has to reserve the range.
-    const scanned = [...this.scans.keys()].slice(0, SCANNED_MAX).map(encodeBounds);
+    const scanned = [...this.scans.keys()].slice(0, RESERVED_MAX).map(encodeBounds);
     return { reads, scanned, ...fields };
+  }
+
+  /** Returns some keys that rivals are likely to have too. A scan's start stands for it. */
+  contendedKeys(): Bytes[] {
+    const keys = [...this.scans.keys()].map((range) => range.start);
+    for (const [key, [first]] of this.writes) {
+      if (!(first && "operand" in first) || this.readKeys.has(key)) keys.push(key);
+    }
+    return keys.slice(0, RESERVED_MAX);
   }
 
   #startBatch(): Batch {

@@ -1,6 +1,7 @@
 /** A private cluster for tests and first steps. */
 
 import { spawn } from "node:child_process";
+import { once } from "node:events";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { UnavailableError } from "./errors.js";
@@ -10,6 +11,13 @@ import { checkOptions } from "./options.js";
 const WAIT_MS = 120_000;
 /** End of the log that an error shows, in characters. */
 const LOG_SIZE_MAX = 4_000;
+/**
+ * Runs a program beside a guard, which stops it at the end of the input. So it ends even if this
+ * process is killed. Its own session keeps the guard's signal inside, and Ctrl-C outside.
+ */
+const GUARDED = 'exec 3<&0; (read line <&3; kill 0) >/dev/null 2>&1 & exec "$0" "$@"';
+/** Exit status of a shell that cannot find its program. */
+const NOT_FOUND = 127;
 
 export interface PlaygroundOptions {
   /** Number of stores; one by default. */
@@ -27,29 +35,19 @@ export interface Playground {
   close(): Promise<void>;
 }
 
-const running = new Set<() => void>();
-process.once("exit", () => {
-  for (const stop of running) stop();
-});
-
 /** Starts a cluster on the loopback, with the binary in `KIVA_BIN`, or `kiva` on the path. */
 export async function startPlayground(options: PlaygroundOptions = {}): Promise<Playground> {
   checkOptions("a playground", options, { stores: "number", port: "number", flags: "object" });
   const { stores = 1, port = 0, flags = [] } = options;
   const ports = [`--port=${port}`, "--store-port=0", "--status-port=0"];
   const binary = process.env.KIVA_BIN || "kiva";
-  const child = spawn(binary, ["playground", `--stores=${stores}`, ...ports, ...flags], {
-    stdio: ["ignore", "pipe", "pipe"],
-  });
+  const command = [binary, "playground", `--stores=${stores}`, ...ports, ...flags];
+  const child = spawn("/bin/sh", ["-c", GUARDED, ...command], { detached: true });
+  await once(child, "spawn");
   let log = "";
-  child.on("error", (error) => {
-    log = `${error.message}: install kiva, or set KIVA_BIN to the path of the binary`;
-  });
   child.stderr.setEncoding("utf8").on("data", (text) => {
     log = (log + text).slice(-LOG_SIZE_MAX);
   });
-  const stop = () => child.kill();
-  running.add(stop);
   const ended = new Promise((resolve) => child.once("close", resolve));
   // Only this timer keeps the process alive.
   const limited = <T>(work: Promise<T>) => {
@@ -60,16 +58,15 @@ export async function startPlayground(options: PlaygroundOptions = {}): Promise<
     createInterface(child.stdout).on("line", (line) => {
       if (line.startsWith("ready ")) resolve(line.split(" ")[1]);
     });
-    child.once("close", () => {
-      running.delete(stop);
-      resolve(undefined);
-    });
+    child.once("close", () => resolve(undefined));
   });
   const address = await limited(ready);
+  if (child.exitCode === NOT_FOUND) log += "install kiva, or set KIVA_BIN to the binary";
   if (!address) throw new UnavailableError(`the playground has not started:\n${log}`);
-  for (const handle of [child, child.stdout as Socket, child.stderr as Socket]) handle.unref();
+  child.unref();
+  for (const pipe of child.stdio) (pipe as Socket).unref();
   const close = async () => {
-    stop();
+    child.kill();
     await limited(ended);
   };
   return { address, close };

@@ -8,6 +8,7 @@ import {
   type Bytes,
   boundsOf,
   contains,
+  type Data,
   decode,
   encodeBounds,
   type Key,
@@ -33,7 +34,7 @@ export interface Pair<V = Buffer> {
 }
 
 /** Range, direction and most pairs of a scan. */
-export interface ScanOptions extends KeyRange {
+export interface ScanOptions<K extends Key = Data> extends KeyRange<K> {
   reverse?: boolean;
   limit?: number;
 }
@@ -73,7 +74,7 @@ export class Snapshot<V = Buffer> {
   }
 
   /** Yields the pairs of a range, merged with the writes from before this call. */
-  scan(options: ScanOptions = {}): AsyncGenerator<Pair<V>, void> {
+  scan(options: ScanOptions<Key> = {}): AsyncGenerator<Pair<V>, void> {
     this.state.checkOpen();
     checkOptions("scan", options, SCAN_OPTIONS);
     const range = boundsOf(options);

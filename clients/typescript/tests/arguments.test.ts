@@ -55,3 +55,16 @@ test("wrong types and unknown options are refused before any request", async (t)
   }
   assert.deepEqual(proxy.methods, []);
 });
+
+test("absent options and saved timestamps may come from JSON", async (t) => {
+  const { prefix, store } = await setUp(t);
+  const client = new Client(ADDRESSES, JSON.parse('{"tls":false,"keyspace":null}'));
+  const after = await client.timestamp();
+  const saved = JSON.parse(`"${after}"`);
+  await store({ a: "new" });
+  assert.equal(await client.snapshot(saved).get(`${prefix}a`), undefined);
+  for await (const event of client.watch({ prefix, after: saved })) {
+    assert.deepEqual(event, { type: "resolved", ts: after });
+    break;
+  }
+});

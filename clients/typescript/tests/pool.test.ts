@@ -56,3 +56,16 @@ test("nginx works with its default settings", async (t) => {
   await assert.rejects(client.put(prefix, Buffer.alloc(5 << 20)), TooLargeError);
   assert.ok((await client.timestamp()) && client.clusterId);
 });
+
+test("the rivals for a hot key let others pass", async () => {
+  const { Places } = await import(new URL("lane.js", import.meta.resolve("kiva-client")).href);
+  const lane = new Places(0);
+  const served: bigint[] = [];
+  const waits = numbers(100).map(async (number) => {
+    await lane.wait(Infinity, [`order ${number}`, number < 99n ? "hot" : "cold"]);
+    served.push(number);
+  });
+  for (const _ of waits) lane.release();
+  await Promise.all(waits);
+  assert.deepEqual(served.slice(0, 4), [0n, 1n, 99n, 2n]);
+});

@@ -10,6 +10,7 @@ from ._calls import CONNECT_SECONDS, Address, Fields, Request, Servers, Steps, T
 from ._errors import KivaError, cannot_connect, no_answer, pool_is_busy
 from ._fork import PerProcess
 from ._http import PIECE_SIZE, Response
+from ._lane import Places
 
 
 class Pool:
@@ -76,7 +77,7 @@ class _Connections:
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
-        self._lanes = {lane: asyncio.Semaphore(size) for lane, size in servers.lanes.items()}
+        self._lanes = {lane: Places(size) for lane, size in servers.lanes.items()}
         self._idle: list[_Connection] = []
         # Shared, because each read is parsed before the next.
         self._buffer = memoryview(bytearray(PIECE_SIZE))
@@ -84,7 +85,8 @@ class _Connections:
     async def call(self, request: Request) -> Fields:
         lane = self._lanes[request.lane]
         connection = None
-        await (_acquire_until(lane, request.deadline) if lane.locked() else lane.acquire())
+        if not lane.try_take():
+            await _wait_for_place(lane, request)
         try:
             message = self._servers.route(request)
             connection = self._take_idle(request) or await self.connect(request)
@@ -130,10 +132,12 @@ class _Connections:
         return None
 
 
-async def _acquire_until(lane: asyncio.Semaphore, deadline: float) -> None:
+async def _wait_for_place(lane: Places, request: Request) -> None:
+    granted = asyncio.Event()
     try:
-        async with asyncio.timeout(deadline - time.monotonic()):
-            await lane.acquire()
+        with lane.waiting(granted, request.contended):
+            async with asyncio.timeout(request.deadline - time.monotonic()):
+                await granted.wait()
     except TimeoutError:
         raise pool_is_busy() from None
 

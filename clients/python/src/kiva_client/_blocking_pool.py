@@ -14,6 +14,7 @@ from ._calls import CONNECT_SECONDS, Fields, Request, Servers, Steps, T
 from ._errors import KivaError, cannot_connect, no_answer, pool_is_busy
 from ._fork import PerProcess
 from ._http import PIECE_SIZE, Response
+from ._lane import Places
 
 
 class Pool:
@@ -67,14 +68,15 @@ class _Connections:
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
-        self._lanes = {lane: _FairSemaphore(size) for lane, size in servers.lanes.items()}
+        self._lanes = {lane: Places(size) for lane, size in servers.lanes.items()}
         # Appending and popping need no lock.
         self._idle: deque[_Connection] = deque()
 
     def call(self, request: Request) -> Fields:
         lane = self._lanes[request.lane]
         connection = None
-        lane.acquire(request.deadline)
+        if not lane.try_take():
+            _wait_for_place(lane, request)
         try:
             message = self._servers.route(request)
             connection = self._take_idle(request) or _Connection(request, self._servers.tls)
@@ -157,35 +159,8 @@ class _Connection:
         self._socket.close()
 
 
-class _FairSemaphore:
-    """Semaphore in order of arrival. With the standard one, busy threads starve the others."""
-
-    def __init__(self, size: int) -> None:
-        self._free = size
-        self._lock = threading.Lock()
-        self._waiters: deque[threading.Event] = deque()
-
-    def acquire(self, deadline: float) -> None:
-        with self._lock:
-            if self._free:
-                self._free -= 1
-                return
-            granted = threading.Event()
-            self._waiters.append(granted)
-        try:
-            if not granted.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
-                raise pool_is_busy()
-        except BaseException:
-            with self._lock:
-                if not granted.is_set():
-                    self._waiters.remove(granted)
-            if granted.is_set():
-                self.release()
-            raise
-
-    def release(self) -> None:
-        with self._lock:
-            if self._waiters:
-                self._waiters.popleft().set()
-            else:
-                self._free += 1
+def _wait_for_place(lane: Places, request: Request) -> None:
+    granted = threading.Event()
+    with lane.waiting(granted, request.contended):
+        if not granted.wait(min(request.deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+            raise pool_is_busy()

@@ -79,6 +79,8 @@ class Request:
     # Chosen when it is sent, because the server may fail while it waits.
     address: Address
     is_cut_off: bool = False
+    # Keys for which it waits behind rivals.
+    contended: Sequence[bytes] = ()
 
     def cut_off(self, deadline: float) -> None:
         """Sets a deadline that also ends the wait for an answer."""

@@ -18,7 +18,7 @@ HOLD_TTL_SECONDS = 86_400
 HOLD_RENEWAL_SECONDS = 10
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Change(Generic[V]):
     """Write of a key. `value` is `None` for a delete, `old_value` unless it was requested."""
 
@@ -27,7 +27,7 @@ class Change(Generic[V]):
     old_value: V | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Commit(Generic[V]):
     """All writes of one transaction within the watched range, in key order."""
 
@@ -43,7 +43,7 @@ class Resolved:
     ts: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SnapshotPair(Generic[V]):
     """A pair that exists at `ts`, at the start of a watch or after a `Reset`."""
 

@@ -80,6 +80,8 @@ class Run:
         """Returns the next start timestamp, or raises `failure` at the deadline."""
         request = self._servers.request("begin", {"retry": self._retry}, self._lane("turns"))
         request.cut_off(self._deadline)
+        if not self._is_reserved:
+            request.contended = self.state.contended_keys()
         self._is_reserved = True
         try:
             answer = yield from self._servers.call(request)

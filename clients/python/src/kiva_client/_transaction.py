@@ -16,7 +16,7 @@ from ._keys import Key, Range, encode, to_key
 FIRST_PAGE_PAIRS = 128
 PAGE_PAIRS_MAX = 1024
 # Servers reserve no more ranges than this.
-SCANNED_MAX = 64
+RESERVED_MAX = 64
 
 Isolation: TypeAlias = Literal["snapshot", "serializable"]
 
@@ -135,8 +135,16 @@ class State:
         else:
             reads = [{"key": encode(key)} for key in self._read_atomic_keys(covered)]
         # Under any isolation, a body that takes the first key of a range has to reserve the range.
-        scanned = [scan.range.encode() for scan in self.scans[:SCANNED_MAX] if scan.covered]
+        scanned = [scan.range.encode() for scan in self.scans[:RESERVED_MAX] if scan.covered]
         return fields | {"reads": reads, "scanned": scanned}
+
+    def contended_keys(self) -> list[bytes]:
+        """Returns some keys that rivals are likely to have too. A scan's start stands for it."""
+        keys = [scan.range.start for scan in self.scans]
+        for key, own in self.writes.items():
+            if own[0].op not in _ATOMICS or key in self.read_keys:
+                keys.append(key)
+        return keys[:RESERVED_MAX]
 
     def _read_atomic_keys(self, covered: list[Range]) -> Iterator[bytes]:
         """Yields the keys whose atomic operations may rest on what was read of them."""

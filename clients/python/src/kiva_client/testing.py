@@ -15,6 +15,9 @@ __all__ = ["Playground"]
 
 # A start and a stop take about a second, but far longer on a machine that runs many tests.
 _WAIT_SECONDS = 120
+# Runs a program beside a guard, which stops it at the end of the input. So it ends even if this
+# process is killed. Its own session keeps the guard's signal inside, and Ctrl-C outside.
+_GUARDED = 'exec 3<&0; (read line <&3; kill 0) >/dev/null 2>&1 & exec "$0" "$@"'
 
 
 class Playground:
@@ -29,7 +32,12 @@ class Playground:
         command = [_find_binary(), "playground", f"--stores={stores}", *ports, *flags]
         with tempfile.TemporaryFile("a+", errors="replace") as log:
             process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True
+                ["/bin/sh", "-c", _GUARDED, *command],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+                start_new_session=True,
             )
             # It runs until `close` or the end of the program, even if only its address is kept.
             self._stop = weakref.finalize(Playground, _stop, process, os.getpid())
@@ -77,9 +85,9 @@ def _read_address(process: "subprocess.Popen[str]", log: IO[str]) -> str:
 def _stop(process: "subprocess.Popen[str]", owner: int) -> None:
     if os.getpid() != owner:
         return
-    process.terminate()
-    try:
-        process.communicate(timeout=_WAIT_SECONDS)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.communicate()
+    with process:
+        process.terminate()
+        try:
+            process.wait(_WAIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            process.kill()
