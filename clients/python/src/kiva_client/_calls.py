@@ -151,16 +151,22 @@ class Servers:
         self.cluster = None if cluster_id is None else operator.index(cluster_id)
         self.is_closed = False
         self._current = self.addresses[0]
-        self._common = {"encoding": "base64"}
+        # End of every body.
+        self._common = '"encoding":"base64"}'
         if keyspace:
-            self._common["keyspace"] = expect("keyspace", keyspace, str)
+            name = _to_json(expect("keyspace", keyspace, str))
+            self._common = f'"keyspace":{name},{self._common}'
 
     def check_open(self) -> None:
         if self.is_closed:
             raise InvalidError("the client is closed")
 
     def request(self, method: str, fields: Fields, lane: Lane = "others") -> Request:
-        body = _to_json(fields | self._common)
+        return self._request(method, _to_json(fields)[1:-1] + ",", lane)
+
+    def _request(self, method: str, members: str, lane: Lane = "others") -> Request:
+        """Takes members of a JSON object, each with its comma. Starting the encoder is slow."""
+        body = f"{{{members}{self._common}"
         if len(body) > REQUEST_SIZE_MAX:
             raise TooLargeError(f"a request may have {REQUEST_SIZE_MAX} bytes: send less at once")
         deadline = monotonic() + self.timeout
@@ -215,10 +221,10 @@ class Servers:
 
     def get(self, key: Key) -> Steps[Fields]:
         """Reads one key at a new timestamp."""
-        return self.call(self.request("get", {"keys": [encode(to_key(key))]}))
+        return self.call(self._request("get", f'"keys":["{encode(to_key(key))}"],'))
 
     def timestamp(self) -> Steps[int]:
-        answer = yield from self.call(self.request("begin", {}))
+        answer = yield from self.call(self._request("begin", ""))
         return int(answer["start_ts"])
 
     def settle(self, start_ts: int, key: Key) -> Steps[int | None]:

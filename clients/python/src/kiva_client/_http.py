@@ -4,6 +4,7 @@ The libraries take several times the CPU for a call, and the standard one has no
 """
 
 import re
+from functools import lru_cache
 
 # Bytes that must move within the allowed silence, so that a slow link is not taken for a dead one.
 PIECE_SIZE = 64 * 1024
@@ -68,26 +69,11 @@ class Response:
         return lines
 
     def _read_head(self, data: bytes) -> bytes:
-        if not b"HTTP/1.".startswith(data[:7]):
-            raise ValueError("the server does not speak HTTP/1: check the port, and `tls=`")
         head, end, rest = data.partition(b"\r\n\r\n")
-        if not end:
+        if not end and b"HTTP/1.".startswith(data[:7]):
             return self._keep(data)
-        status = int(head[9:12])
-        if status < 200:
-            return rest
-        self.status = status
-        headers = dict(_HEADERS.findall(head.lower()))
-        if b"kiva-cluster" in headers:
-            self.cluster = int(headers[b"kiva-cluster"])
-        if b"transfer-encoding" in headers:
-            self._has_chunks = True
-            self._left = 0
-        elif b"content-length" in headers:
-            self._left = int(headers[b"content-length"])
-            self.is_complete = not self._left
-        closes = headers.get(b"connection") == b"close" or head.startswith(b"HTTP/1.0")
-        self.is_reusable = self._left is not None and not closes
+        self.status, self.cluster, self._has_chunks, self._left, self.is_reusable = _parse(head)
+        self.is_complete = self._left == 0 and not self._has_chunks
         return rest
 
     def _read_chunk_head(self, data: bytes) -> bytes:
@@ -108,3 +94,22 @@ class Response:
             raise ValueError("the head of the answer is too long")
         self._unparsed = data
         return b""
+
+
+# Heads differ only in their date and their length.
+@lru_cache(maxsize=128)
+def _parse(head: bytes) -> tuple[int, int | None, bool, int | None, bool]:
+    """Returns status, cluster, whether there are chunks, length, and whether more may follow."""
+    if not head.startswith(b"HTTP/1."):
+        raise ValueError("the server does not speak HTTP/1: check the port, and `tls=`")
+    status = int(head[9:12])
+    if status < 200:
+        return 0, None, False, None, False
+    headers = dict(_HEADERS.findall(head.lower()))
+    cluster = int(headers[b"kiva-cluster"]) if b"kiva-cluster" in headers else None
+    stays_open = headers.get(b"connection") != b"close" and not head.startswith(b"HTTP/1.0")
+    if b"transfer-encoding" in headers:
+        return status, cluster, True, 0, stays_open
+    if b"content-length" in headers:
+        return status, cluster, False, int(headers[b"content-length"]), stays_open
+    return status, cluster, False, None, False
