@@ -161,7 +161,7 @@ pub(crate) const FEED_MEMORY_SHARES: usize = 16;
 pub(crate) const FEED_BUFFER_MIN: usize = 16 * 1024;
 /// Size of a pair in bytes that a feed in a group assumes for the first page of its snapshot.
 pub(crate) const FEED_PAIR_SIZE_GUESS: usize = 16 * 1024;
-/// Most bytes of changes in a round that feeds share: 40 MiB per second.
+/// Most bytes of changes in a round that feeds share, if the group has the memory.
 pub(crate) const SHARED_ROUND_SIZE: usize = 4 * 1024 * 1024;
 /// Bytes in a feed's own round from which it stays alone, because it could crowd the others out.
 pub(crate) const SHARED_FEED_SIZE_MAX: usize = SHARED_ROUND_SIZE / 8;

@@ -14,7 +14,7 @@ pub(crate) const BOUND_SIZE_MAX: usize = KEY_SIZE_MAX + 1;
 /// Memory of a read or a commit in progress in bytes, besides its request: futures and buffers.
 pub(crate) const CALL_MEMORY: usize = 16 * 1024;
 
-/// Memory of an idle watch in bytes, with a connection of its own.
+/// Memory of an idle watch in bytes, with its stream. A connection takes 12 KiB more.
 pub(crate) const WATCH_MEMORY: usize = 24 * 1024;
 
 /// Units of a server's memory for idle watches: a quarter of a store's budget.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join;
 use kiva_api::store::{KeyVersion, RangeChange, ScanChanges};
 use kiva_base::byte_queue::BytePermit;
@@ -13,6 +14,7 @@ use super::pages::first_request;
 use super::round::{FeedRound, OversizedRound, pause_after};
 use super::shared_round::Interest;
 use super::{FeedBuilder, FeedError, FeedEvent};
+use crate::KvPair;
 use crate::limits::{
     CHANGE_PAGE_SIZE, FEED_BARRIER_INTERVAL, FEED_BUFFER_SIZE, FEED_LAG, FEED_PAIR_SIZE_GUESS,
     FEED_PARTS_PER_BUFFER, FEED_PAUSE_MIN, SHARED_FEED_SIZE_MAX,
@@ -36,8 +38,8 @@ pub(super) struct FeedReader {
     /// Size of the current buffer in bytes, and its share of the group's memory.
     buffer_size: usize,
     memory: BytePermit,
-    /// Average size of a pair in the last page of a snapshot, in bytes.
-    pair_size: usize,
+    /// Most pairs of the next page of a snapshot in a group; zero before the first.
+    page_pairs: usize,
 }
 
 enum FeedStage {
@@ -81,7 +83,7 @@ impl FeedReader {
             is_light: true,
             buffer_size: options.buffer_size,
             memory: BytePermit::default(),
-            pair_size: FEED_PAIR_SIZE_GUESS,
+            page_pairs: 0,
             options,
             stage,
             position: after,
@@ -218,17 +220,40 @@ impl FeedReader {
     async fn read_snapshot(&mut self, range: KeyRange) -> Result<Option<FeedEvent>, FeedError> {
         self.reserve_buffer();
         let version = self.position;
-        let fitting = (self.buffer_size / self.pair_size).max(1);
+        let fitting = match self.page_pairs {
+            0 => (self.buffer_size / FEED_PAIR_SIZE_GUESS).max(1),
+            count => count,
+        };
         let limit = if self.seat.is_some() { fitting } else { usize::MAX };
-        let pairs = self.options.client.snapshot(version).scan_page(range.clone(), limit).await?;
-        let size = pairs.iter().map(|it| size_of_val(it) + it.key.0.len() + it.value.len()).sum();
-        self.keep(size);
-        self.pair_size = size.checked_div(pairs.len()).unwrap_or(self.pair_size);
+        let snapshot = self.options.client.snapshot(version);
+        let mut pairs = snapshot.scan_page(range.clone(), limit).await?;
+        if self.seat.is_some() {
+            pairs = self.keep_first(&pairs);
+        }
         if let FeedStage::Snapshot(rest) | FeedStage::Resets { rest, .. } = &mut self.stage {
             let next = pairs.last().map(|last| successor(last.key.as_bytes()));
             *rest = next.and_then(|next| KeyRange::new(next, range.end().clone()));
         }
         Ok((!pairs.is_empty()).then_some(FeedEvent::Snapshot { version, pairs }))
+    }
+
+    /// Copies the first pairs that fit the buffer, at least one. Stores limit a page only by count.
+    fn keep_first(&mut self, page: &[KvPair]) -> Vec<KvPair> {
+        let mut kept = Vec::new();
+        let mut size = 0;
+        for KvPair { key, value } in page {
+            let added = size_of::<KvPair>() + key.0.len() + value.len();
+            if size > 0 && size + added > self.buffer_size {
+                break;
+            }
+            size += added;
+            let [key, value] = [&key.0, value].map(|it| Bytes::copy_from_slice(it));
+            kept.push(KvPair { key: key.into(), value });
+        }
+        self.keep(size);
+        // Slowly, because the next pairs may be far larger.
+        self.page_pairs = if size <= self.buffer_size / 2 { 2 * kept.len() } else { kept.len() };
+        kept
     }
 
     /// Looks for imports and range deletions below the position, and returns the next stage.

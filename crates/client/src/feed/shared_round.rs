@@ -10,7 +10,7 @@ use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kiva_api::store::{FindQuietRanges, KeyVersion, ScanChanges, VersionPosition};
 use kiva_base::clock::with_timeout;
-use kiva_base::{Key, KeyRange, RangeSet, Timestamp};
+use kiva_base::{Key, KeyRange, RangeSet, Timestamp, successor};
 
 use super::FeedError;
 use super::buffer::detached;
@@ -47,7 +47,7 @@ pub(super) struct SharedRound {
     in_doubt: RangeSet,
     /// In key order.
     versions: Vec<KeyVersion>,
-    /// Their memory in bytes.
+    /// Its memory in bytes.
     pub(super) size: usize,
     /// Load of the round on the stores, in requests.
     pub(super) cost: usize,
@@ -82,10 +82,11 @@ impl SharedRound {
         // Without a journal, the stores check for imports by the state of each feed.
         let Some(journal) = journal else { return Ok(round) };
         let Some(mut unread) = round.plan(core).await else { return Ok(round) };
-        round.read_parts(core, &mut unread, size_max).await;
+        let dropped = round.read_parts(core, &mut unread, size_max).await;
         round.versions.sort_by(|one, other| one.key.cmp(&other.key));
         let unread = unread.iter().filter_map(|range| core.txn.user_range(range));
-        round.in_doubt = unread.chain(journal.into_iter().map(|change| change.range)).collect();
+        let changed = journal.into_iter().map(|change| change.range);
+        round.in_doubt = unread.chain(dropped).chain(changed).collect();
         Ok(round)
     }
 
@@ -123,13 +124,15 @@ impl SharedRound {
         Some(busy.ranges)
     }
 
-    /// Reads ranges in wire form, and empties those that it has finished.
+    /// Reads ranges in wire form, and empties those that it has finished. Returns the user keys
+    /// whose versions did not fit.
     async fn read_parts(
         &mut self,
         core: &Arc<ClientCore>,
         parts: &mut [KeyRange],
         size_max: usize,
-    ) {
+    ) -> Vec<KeyRange> {
+        let mut dropped = Vec::new();
         let read = |(at, request): (usize, ScanChanges)| async move {
             (at, read_page(core, &request).await)
         };
@@ -142,7 +145,7 @@ impl SharedRound {
         while let Some((at, page)) = pages.next().await {
             let mut next = None;
             if let Ok((versions, rest)) = page
-                && self.add(&versions, size_max)
+                && self.add(&versions, size_max, &mut dropped)
             {
                 if rest.is_none() {
                     parts[at] = KeyRange::EMPTY;
@@ -153,6 +156,7 @@ impl SharedRound {
                 pages.get_ref().push(read(next));
             }
         }
+        dropped
     }
 
     fn request(&self, part: &KeyRange, page_size: usize) -> ScanChanges {
@@ -167,14 +171,20 @@ impl SharedRound {
         }
     }
 
-    /// Keeps the versions of watched keys. Returns false if one does not fit.
-    fn add(&mut self, page: &[KeyVersion], size_max: usize) -> bool {
+    /// Keeps the versions of watched keys. Of those beyond half of the memory it keeps only the
+    /// keys, so that a burst concerns no other feeds. Returns false if even these do not fit.
+    fn add(&mut self, page: &[KeyVersion], size_max: usize, dropped: &mut Vec<KeyRange>) -> bool {
         for version in page.iter().filter(|it| self.watched.user.contains(it.key.as_bytes())) {
-            if self.size + version.size() > size_max {
+            if self.size + version.size() <= size_max / 2 {
+                self.size += version.size();
+                self.versions.push(detached(version));
+            } else if self.size < size_max {
+                let end = successor(version.key.as_bytes());
+                self.size += size_of::<KeyRange>() + end.len();
+                dropped.extend(KeyRange::new(end.slice(..end.len() - 1), end));
+            } else {
                 return false;
             }
-            self.size += version.size();
-            self.versions.push(detached(version));
         }
         true
     }

@@ -76,6 +76,20 @@ fn a_hundred_feeds_send_the_requests_of_one_and_none_once_they_are_dropped() {
 }
 
 #[test]
+fn a_burst_for_one_feed_costs_the_others_no_request() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    let group = FeedGroup::new(0);
+    let watch = |n| start(&world, &group, client.watch(KeyRange::prefix(format!("{n}/"))));
+    let mut feeds = Vec::from_iter((0..100).map(watch));
+    follow(&world, &mut feeds, SECOND);
+    world.run(client.write(|txn| txn.put("0/a", vec![0; 100_000]))).unwrap();
+    world.trace();
+    assert_eq!(commits(&follow(&world, &mut feeds, SECOND).concat()).len(), 1);
+    assert!(world.requests().len() < 30);
+}
+
+#[test]
 fn a_region_that_is_down_holds_up_only_its_own_feeds() {
     let world = World::txn(&["h", "p"]);
     for (region, store) in world.regions().iter().zip(1..) {
@@ -121,7 +135,9 @@ fn stalled_consumers_keep_little_more_than_the_budget_and_starve_nobody() {
     const SIZE: usize = 4_000;
     let world = World::txn(&[]);
     let client = world.fast_client();
-    for key in 0..PAIRS {
+    // The first pair says nothing about the others.
+    put(&world, &client, "0");
+    for key in 1..PAIRS {
         world.run(client.write(|txn| txn.put(key.to_string(), vec![0; SIZE]))).unwrap();
     }
     let memory = 4 << 20;
@@ -132,6 +148,7 @@ fn stalled_consumers_keep_little_more_than_the_budget_and_starve_nobody() {
         _ => None,
     };
     let mut stalled = [(); 100].map(|()| watch());
+    assert_eq!(stalled.iter_mut().filter_map(page).count(), stalled.len());
     let kept = stalled.iter_mut().filter_map(page).sum::<usize>() * SIZE;
     assert!(kept < memory, "{kept} bytes");
     let mut last = watch();

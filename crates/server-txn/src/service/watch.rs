@@ -55,7 +55,7 @@ impl TxnService {
         let keyspace = self.keyspace(&request.keyspace).await?;
         let ValidWatch { range, after, with_snapshot, with_old_values } = wire::watch(request)?;
         let mut builder = keyspace.client.watch(range.clone()).in_group(&self.limits.feeds);
-        let access = WatchAccess { caller: origin.caller.clone(), keyspace, range };
+        let access = WatchAccess { caller: origin.caller, keyspace, range };
         access.check()?;
         let _slot = self.limits.admit_watch()?;
         builder = builder.with_resets().with_buffer_size(WATCH_BUFFER_SIZE);
@@ -68,8 +68,6 @@ impl TxnService {
         if with_old_values {
             builder = builder.with_old_values();
         }
-        // After a restart all watches come back at once.
-        let _starting = self.limits.reads.admit(&origin, 0).await?;
         let watch = ServedWatch {
             feed: self.until_shutdown(Box::pin(builder.start())).await?,
             access,
