@@ -117,6 +117,9 @@ async fn run(
     let bar = progress::over_bytes(size);
     let expires = match (args.txn, connection.api_version()) {
         (true, _) => Err("transactional keys cannot have a TTL"),
+        (false, ApiVersion::V1) if args.check => {
+            Err("unless --check has --api-version 1ttl or 2, keys cannot have a TTL")
+        }
         (false, ApiVersion::V1) => Err("keys of API version 1 cannot have a TTL"),
         (false, _) => Ok(()),
     };

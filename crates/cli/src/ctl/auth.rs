@@ -150,12 +150,18 @@ pub(crate) async fn run_role(
         RoleCommand::Remove { role } => AuthChange::RemoveRole { role },
         RoleCommand::Grant(it) => {
             let range = it.range(RangeArgs::explicit)?;
+            let grants = it.grants(&range, connection).await?;
             // An unset shell variable without quotes leaves no trace in the arguments.
             if range.end().is_empty() {
                 let keys = if range.start().is_empty() { "" } else { " from its start on" };
-                note(&format!("this grant covers all keys{keys}"));
+                let scope = if connection.api_version() == ApiVersion::V2 {
+                    " of its keyspace"
+                } else {
+                    ""
+                };
+                note(&format!("this grant covers all keys{scope}{keys}"));
             }
-            AuthChange::Grant { grants: it.grants(&range, connection).await?, role: it.role }
+            AuthChange::Grant { grants, role: it.role }
         }
         RoleCommand::Revoke(it) => {
             let range = it.range(RangeArgs::get)?;

@@ -30,7 +30,7 @@ pub(crate) async fn run(
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let scheduler = connection.connect(connection.options()).await?.scheduler();
+    let scheduler = connection.connect_exactly(connection.options()).await?.scheduler();
     let found = match &args.command {
         KeyspaceCommand::List => scheduler.keyspaces().await?,
         KeyspaceCommand::Add { name } => vec![scheduler.add_keyspace(name).await?],
