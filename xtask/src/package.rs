@@ -96,7 +96,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     if output(Command::new("python3").args(["-m", "pip", "--version"])).is_ok() {
         names.extend([packer.server_wheel()?, packer.client_wheel()?]);
     } else {
-        eprintln!("no wheels: they need Python 3.11 with pip");
+        println!("no wheels: they need Python 3.11 with pip");
     }
     let sums = output(Command::new("sha256sum").args(&names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), sums)?;

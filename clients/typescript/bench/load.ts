@@ -62,9 +62,7 @@ async function peakMiBOfWatches(count: number): Promise<number> {
     await waitFor("resolved");
     return { waitFor };
   };
-  const watches = [];
-  const waiting = prefixes(count);
-  while (waiting.length) watches.push(...(await Promise.all(waiting.splice(0, 500).map(start))));
+  const watches = await Promise.all(prefixes(count).map(start));
   await client.run((txn) => {
     for (const prefix of prefixes(count)) txn.put(prefix, Buffer.alloc(256, "v"));
   });

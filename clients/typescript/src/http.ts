@@ -2,6 +2,19 @@
 
 /** Longest head of an answer or of a chunk. Proxies allow less. */
 const HEAD_SIZE_MAX = 64 * 1024;
+/** Heads that are kept in parsed form. They differ only in their date and their length. */
+const RECENT_HEADS = 4;
+
+interface Head {
+  text: string;
+  status: number;
+  cluster: string | undefined;
+  hasChunks: boolean;
+  length: number;
+  closes: boolean;
+}
+
+const recentHeads: Head[] = [];
 
 /**
  * An answer while it arrives. It ends by its length, its last chunk, or with its connection.
@@ -47,22 +60,16 @@ export class Response {
   }
 
   #readHead(data: string): string {
-    if (!"HTTP/1.".startsWith(data.slice(0, 7))) {
-      throw new Error("the server does not speak HTTP/1: check the port, and the option `tls`");
-    }
     const end = data.indexOf("\r\n\r\n");
-    if (end < 0) return this.#keep(data);
-    const head = data.slice(0, end);
-    const status = Number(head.slice(9, 12));
-    if (status >= 200) {
-      this.status = status;
-      this.cluster = /\nkiva-cluster:\s*(\d+)/i.exec(head)?.[1];
-      this.#hasChunks = /\ntransfer-encoding:/i.test(head);
-      const length = /\ncontent-length:\s*(\d+)/i.exec(head)?.[1];
-      this.#left = this.#hasChunks ? 0 : Number(length ?? Infinity);
-      this.isComplete = this.#left === 0 && !this.#hasChunks;
-      const closes = head.startsWith("HTTP/1.0") || /\nconnection:\s*close/i.test(head);
-      this.isReusable = this.#left !== Infinity && !closes;
+    if (end < 0 && "HTTP/1.".startsWith(data.slice(0, 7))) return this.#keep(data);
+    const head = parseHead(data.slice(0, end));
+    if (head.status >= 200) {
+      this.status = head.status;
+      this.cluster = head.cluster;
+      this.#hasChunks = head.hasChunks;
+      this.#left = head.hasChunks ? 0 : head.length;
+      this.isComplete = this.#left === 0 && !head.hasChunks;
+      this.isReusable = this.#left !== Infinity && !head.closes;
     }
     return data.slice(end + 4);
   }
@@ -93,4 +100,21 @@ export class Response {
     this.#unparsed = data;
     return "";
   }
+}
+
+function parseHead(text: string): Head {
+  for (const head of recentHeads) if (head.text === text) return head;
+  if (!text.startsWith("HTTP/1.")) {
+    throw new Error("the server does not speak HTTP/1: check the port, and the option `tls`");
+  }
+  const head = {
+    text,
+    status: Number(text.slice(9, 12)),
+    cluster: /\nkiva-cluster:\s*(\d+)/i.exec(text)?.[1],
+    hasChunks: /\ntransfer-encoding:/i.test(text),
+    length: Number(/\ncontent-length:\s*(\d+)/i.exec(text)?.[1] ?? Infinity),
+    closes: text.startsWith("HTTP/1.0") || /\nconnection:\s*close/i.test(text),
+  };
+  if (recentHeads.unshift(head) > RECENT_HEADS) recentHeads.pop();
+  return head;
 }

@@ -6,11 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use kiva_launcher::LaunchedNode::Store;
-use kiva_launcher::output;
+use kiva_launcher::{Process, output};
 
-use super::Plan;
 use super::postgres::server::{Installation, PostgresCluster};
+use super::{Plan, kv};
 use crate::measure::Harness;
 use crate::measure::sample::median;
 use crate::measure::table::{Table, spread};
@@ -26,20 +25,25 @@ pub(super) fn compare(root: &Path, harness: Harness<'_>, plan: &Plan) -> Result<
     let installation = Installation::find(plan.postgres.as_deref())?;
     let folder = std::path::absolute(harness.folder)?;
     install(root, &folder)?;
-    let modules = std::env::join_paths([folder.join("site"), folder.join("python/recipes")])?;
     let config = format!("[store]\nmemory-bytes = {}", BUDGET_MIB << 20);
-    let cluster = harness.cluster(plan.replicas, &config)?;
-    let store = cluster.process(Store(0));
+    kv::on_cluster(harness, plan, &config, |_, nodes| {
+        measure(nodes[0], &installation, &folder, plan)
+    })
+}
+
+/// Runs the programs in `folder`, all against one store.
+fn measure(store: &Process, installation: &Installation, folder: &Path, plan: &Plan) -> Result<()> {
+    let modules = std::env::join_paths([folder.join("site"), folder.join("python/recipes")])?;
     let address = &store.address;
     let table = plan.start_table(&[&format!("{:46}", "figure"), "first", "second", "ratio"]);
     let run = |program: &str, arguments: &str| {
         let mut command = Command::new(program);
         command.args(format!("{arguments} {} {}", plan.rounds, plan.seconds).split(' '));
-        print_rows(&table, &output(command.env("PYTHONPATH", &modules).current_dir(&folder))?)
+        print_rows(&table, &output(command.env("PYTHONPATH", &modules).current_dir(folder))?)
     };
     if plan.has_row("CPU") {
-        servers::in_folder(&folder, "postgres", |data| {
-            let postgres = PostgresCluster::start(&installation, plan.replicas, data)?;
+        servers::in_folder(folder, "postgres", |data| {
+            let postgres = PostgresCluster::start(installation, plan.replicas, data)?;
             postgres.query("CREATE TABLE kv (k text PRIMARY KEY, v bytea)")?;
             run("python3", &format!("python/bench/cpu.py {address} {}", postgres.port))?;
             run("node", &format!("typescript/build/bench/cpu.js {address} {}", postgres.port))
