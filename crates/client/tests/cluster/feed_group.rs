@@ -148,9 +148,10 @@ fn stalled_consumers_keep_little_more_than_the_budget_and_starve_nobody() {
         _ => None,
     };
     let mut stalled = [(); 100].map(|()| watch());
-    assert_eq!(stalled.iter_mut().filter_map(page).count(), stalled.len());
-    let kept = stalled.iter_mut().filter_map(page).sum::<usize>() * SIZE;
-    assert!(kept < memory, "{kept} bytes");
+    for _ in 0..2 {
+        let kept = stalled.iter_mut().map(|it| page(it).unwrap()).sum::<usize>() * SIZE;
+        assert!(kept < memory, "{kept} bytes");
+    }
     let mut last = watch();
     assert_eq!(std::iter::from_fn(|| page(&mut last)).sum::<usize>(), PAIRS);
 }
