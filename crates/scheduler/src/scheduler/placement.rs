@@ -117,6 +117,13 @@ impl Scheduler {
         store.is_some_and(|view| view.has_just_disconnected(now))
     }
 
+    /// Notes that a store starts, which its first log report says before it serves anything.
+    pub fn note_store_start(&self, store: StoreId) {
+        let wall_ms = self.time_ms();
+        self.shared.state_mut().on_store_start(wall_ms);
+        self.shared.state_mut().nodes.on_start(store, self.shared.clock.now());
+    }
+
     /// Updates the log position of a store. Saves if it has changed. The reply tells which of the
     /// store's peers lost log entries.
     ///
@@ -132,9 +139,7 @@ impl Scheduler {
             Err(refusal) => return Err(refusal.into()),
         };
         if report.is_start {
-            let wall_ms = self.time_ms();
-            self.shared.state_mut().on_store_start(wall_ms);
-            self.shared.state_mut().nodes.on_start(store, self.shared.clock.now());
+            self.note_store_start(store);
         }
         let mut writer = self.writer().await?;
         let known = self.shared.state().store_log(store);

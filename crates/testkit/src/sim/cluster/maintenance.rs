@@ -77,6 +77,8 @@ impl SimCluster {
         for host in self.maintenance.stopped.clone() {
             self.inject_into(host, &Fault::StartProcess(host), sim);
             let Some(store) = self.machines.iter().find(|it| it.host == host) else { continue };
+            // These stores skip the registration, by which a real one announces its start.
+            self.scheduler.leader.note_store_start(store.dir.id);
             let arrival = now + Duration::from_secs(CATCH_UP_SECONDS[self.rng.index(3)]);
             let replicas = self
                 .machines
