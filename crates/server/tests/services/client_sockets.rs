@@ -15,7 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use kiva_client::{Client, Options, RawError, Wire};
+use kiva_client::rpc::store::{KvRequest, PutPair, RawPut};
+use kiva_client::rpc::{CallError, Context};
+use kiva_client::{ApiVersion, Client, Options, Ports, RawError, ReadFrom, Wire};
+use kiva_net::Dialer;
 use kiva_proto::kvrpcpb::{RawCasRequest, RawCasResponse, RawGetRequest, RawGetResponse};
 use kiva_proto::kvrpcpb::{RawPutRequest, RawPutResponse};
 use kiva_proto::pdpb::pd_server::{Pd, PdServer};
@@ -324,10 +327,24 @@ async fn a_refused_connection_means_not_written() {
                 .add_service(PdServer::new(scheduler))
                 .serve_with_incoming(TcpListenerStream::new(listener)),
         );
-        let client = Client::connect([address.to_string()], options(wire)).await.unwrap();
-        let raw = client.raw().with_timeout(Duration::from_millis(300));
-        let error = raw.put("a", "1").await.unwrap_err();
-        assert!(matches!(error, RawError::GaveUp(_)), "{error}");
+        // One attempt. A client would repeat it, and its deadline could cut the last one off.
+        let ports = Ports::over(Dialer::Tcp, vec![address.to_string()], &options(wire)).unwrap();
+        let region = ports.scheduler.region_by_key("a".into()).await.unwrap().unwrap().region;
+        let context = Context {
+            region: region.id,
+            epoch: region.epoch,
+            peer: region.peers[0],
+            api_version: ApiVersion::V1,
+            read_from: ReadFrom::Leader,
+            resolved_locks: Vec::new(),
+            is_retry: false,
+        };
+        let store = Arc::new(ports.scheduler.store(context.peer.store).await.unwrap().unwrap());
+        let pair = PutPair { key: "a".into(), value: "1".into(), ttl_s: 0 };
+        let put = KvRequest::RawPut(RawPut { cf: String::new(), pair, for_cas: false });
+        let sent = ports.stores.send(&store, &context, &put, Duration::from_secs(60));
+        let error = sent.await.unwrap_err();
+        assert!(matches!(error, CallError::Unsent(_)), "{error}");
         assert!(error.to_string().contains("cannot reach the store"), "{error}");
     }
 }
