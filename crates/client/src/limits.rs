@@ -167,6 +167,9 @@ pub(crate) const SHARED_ROUND_SIZE: usize = 4 * 1024 * 1024;
 pub(crate) const SHARED_FEED_SIZE_MAX: usize = SHARED_ROUND_SIZE / 8;
 /// Longest time for which a slow region delays the feeds of other regions.
 pub(crate) const SHARED_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Feeds of a group that read by themselves at one time: 2,500 rounds per second, but only a short
+/// queue in a store.
+pub(crate) const OWN_ROUNDS_MAX: usize = 128;
 /// Shared rounds that are kept for slow consumers: three seconds or more.
 pub(crate) const SHARED_ROUNDS_KEPT: usize = 32;
 

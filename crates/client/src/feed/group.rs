@@ -17,14 +17,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_channel::oneshot;
 use kiva_base::byte_queue::{ByteLimit, BytePermit, ByteQueue};
-use kiva_base::{IgnorePoison, Key, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Key, Timestamp};
 
 use super::FeedError;
 use super::round::pause_after;
 use super::shared_round::{Interest, SharedRound, WatchedKeys};
 use crate::Client;
 use crate::limits::{
-    FEED_BUFFER_MIN, FEED_IDLE_INTERVAL, FEED_MEMORY_SHARES, SHARED_ROUND_SIZE, SHARED_ROUNDS_KEPT,
+    FEED_BUFFER_MIN, FEED_IDLE_INTERVAL, FEED_MEMORY_SHARES, OWN_ROUNDS_MAX, SHARED_ROUND_SIZE,
+    SHARED_ROUNDS_KEPT,
 };
 
 /// Feeds that share their work: a thousand send about as many requests as one. Their clients must
@@ -39,6 +40,8 @@ struct GroupState {
     buffers: ByteQueue,
     /// Memory for the rounds. It is apart, so that stalled consumers cannot end the sharing.
     rounds: ByteQueue,
+    /// One unit for each round that a feed reads by itself.
+    own_rounds: ByteQueue,
     next_id: AtomicU64,
     /// By the prefix of the keyspace. Invariant: each has a [`Poller`].
     keyspaces: Mutex<BTreeMap<Key, PolledKeyspace>>,
@@ -82,7 +85,13 @@ impl FeedGroup {
     pub fn new(memory: usize) -> Self {
         let half = || ByteQueue::new(ByteLimit::Soft(memory / 2));
         let keyspaces = Mutex::default();
-        Self(Arc::new(GroupState { buffers: half(), rounds: half(), next_id: 0.into(), keyspaces }))
+        Self(Arc::new(GroupState {
+            buffers: half(),
+            rounds: half(),
+            own_rounds: ByteQueue::new(ByteLimit::Hard(OWN_ROUNDS_MAX)),
+            next_id: 0.into(),
+            keyspaces,
+        }))
     }
 
     pub(super) fn seat(&self, client: &Client, interest: Interest) -> GroupSeat {
@@ -105,6 +114,12 @@ impl GroupSeat {
     /// Counts memory of the feed.
     pub(super) fn track(&self, bytes: usize) -> BytePermit {
         self.group.0.buffers.track(bytes)
+    }
+
+    /// Waits until the feed may read by itself, or until those that do are stuck. Thousands at once
+    /// would make the shared rounds time out, and so none of them could ever return to those.
+    pub(super) async fn admit_own_round(&self, clock: &dyn Clock) -> Option<BytePermit> {
+        self.group.0.own_rounds.take(1).unless_stalled(clock).await
     }
 
     /// Adds the feed's range to all rounds whose timestamp is not yet allocated.

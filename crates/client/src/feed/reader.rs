@@ -33,6 +33,8 @@ pub(super) struct FeedReader {
     /// Time of the last renewal of the GC barrier, and the position at that time.
     renewed: Option<(Moment, Timestamp)>,
     seat: Option<GroupSeat>,
+    /// Admission by the group, from the timestamp of a round until its first events.
+    own_round: Option<BytePermit>,
     /// False if the last round was so large that the feed is better off alone.
     is_light: bool,
     /// Size of the current buffer in bytes, and its share of the group's memory.
@@ -80,6 +82,7 @@ impl FeedReader {
             Interest { range: options.range.clone(), with_old_values: options.with_old_values };
         let mut reader = Self {
             seat: options.group.as_ref().map(|group| group.seat(&client, interest)),
+            own_round: None,
             is_light: true,
             buffer_size: options.buffer_size,
             memory: BytePermit::default(),
@@ -113,7 +116,12 @@ impl FeedReader {
             self.take_shared_rounds().await;
         }
         // Idle feeds wait above, and should not have the memory of all requests meanwhile.
-        Box::pin(self.advance()).await
+        let events = Box::pin(self.advance()).await;
+        let is_reading = matches!(self.stage, FeedStage::Resets { .. } | FeedStage::Round(..));
+        if !is_reading || !matches!(&events, Ok(Some(it)) if it.is_empty()) {
+            self.own_round = None;
+        }
+        events
     }
 
     async fn advance(&mut self) -> Result<Option<Vec<FeedEvent>>, FeedError> {
@@ -129,6 +137,13 @@ impl FeedReader {
             FeedStage::Snapshot(None) => events.push(self.resolve(self.position, Duration::ZERO)),
             FeedStage::Pause(pause) => {
                 client.core.clock.sleep(*pause).await;
+                if let Some(seat) = &self.seat {
+                    self.own_round = seat.admit_own_round(client.clock()).await;
+                    // Just before its timestamp, so that the shared rounds continue this one.
+                    if self.is_light && self.has_journal {
+                        seat.join(&client);
+                    }
+                }
                 self.stage = self.after_pause().await?;
             }
             FeedStage::Resets { rest, ranges, began } => {
@@ -187,9 +202,6 @@ impl FeedReader {
         // They must continue the feed's changes, and also its knowledge of the journal.
         let interval = interval.filter(|it| it.contains(&position) && it.contains(&self.seen_at));
         let Some(began) = interval.map(|it| *it.end()) else {
-            if self.is_light {
-                seat.join(&self.options.client);
-            }
             return;
         };
         self.reserve_buffer();

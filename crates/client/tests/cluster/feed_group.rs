@@ -90,6 +90,21 @@ fn a_burst_for_one_feed_costs_the_others_no_request() {
 }
 
 #[test]
+fn a_crowd_catches_up_in_turns_and_then_shares_its_rounds() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    let group = FeedGroup::new(MEMORY);
+    let mut feeds =
+        Vec::from_iter((0..400).map(|_| start(&world, &group, client.watch(KeyRange::ALL))));
+    put(&world, &client, "a");
+    let mut delivered = |time| commits(&follow(&world, &mut feeds, time).concat()).len();
+    assert_eq!([SECOND / 12, SECOND].map(&mut delivered), [128, 272]);
+    world.trace();
+    assert_eq!(delivered(SECOND), 0);
+    assert!(world.requests().len() <= 20, "ten rounds, each with a timestamp and a scan");
+}
+
+#[test]
 fn a_region_that_is_down_holds_up_only_its_own_feeds() {
     let world = World::txn(&["h", "p"]);
     for (region, store) in world.regions().iter().zip(1..) {
