@@ -106,8 +106,8 @@ async fn keyspaces_ttls_and_the_keys_of_a_database_are_restored_with_the_right_k
 
     assert_eq!(target.json(&format!("restore {keyed}"))["keys"], 5);
     target.ctl(&format!("restore {keyed} --only-keyspace Secret --to-keyspace copy")).done();
-    assert_eq!(target.ctl("txn get mSecret").done(), "Secret\n");
-    assert_eq!(target.ctl("txn get tSecret").done(), "Secret\n");
+    assert_eq!(target.ctl("txn get mSecret --api-version 1").done(), "Secret\n");
+    assert_eq!(target.ctl("txn get tSecret --api-version 1").done(), "Secret\n");
     assert_eq!(raw_pairs(&enter(&target, "DEFAULT").await, "default").await, []);
     for restored in [enter(&target, "Secret").await, enter(&target, "copy").await] {
         assert_eq!(txn_pairs(&restored, "").await.1, txn_pairs(&added, "").await.1);
