@@ -218,7 +218,8 @@ fn scheduler_and_store_run_as_separate_processes() {
 
     // Clients have to use the API version of the cluster.
     scheduler.ctl(&["--api-version", "2", "raw", "put", "k", "v", "--ttl", "1000"]).done();
-    let refused = scheduler.ctl(&["raw", "get", "k"]);
+    assert_eq!(scheduler.ctl(&["raw", "get", "k"]).done(), "v\n");
+    let refused = scheduler.ctl(&["--api-version", "1", "raw", "get", "k"]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     let ttl = scheduler.ctl(&["--api-version", "2", "raw", "ttl", "k"]).done();
     assert!(ttl.ends_with(" s\n"), "{ttl}");
