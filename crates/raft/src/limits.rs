@@ -19,3 +19,7 @@ pub const LEASE_MARGIN_TICKS: u32 = 2;
 
 /// Longest election timeout, in ticks. The randomised timeout is up to twice as long.
 pub const ELECTION_TICKS_MAX: u32 = u32::MAX / 2;
+
+/// Most times that failed elections double the timeout. That suffices for syncs of two election
+/// timeouts; more would prolong an outage after its cause has gone.
+pub const ELECTION_DOUBLINGS_MAX: u64 = 2;

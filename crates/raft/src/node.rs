@@ -602,7 +602,11 @@ impl Node {
             self.state.enter_term(self.state.term.next());
             self.state.vote_for(self.state.id());
         }
-        let candidate = Candidate::new(election, self.state.draw_timeout());
+        let timeout = match election {
+            Election::PreVote => self.state.draw_timeout(),
+            Election::Vote(_) => self.state.draw_vote_timeout(),
+        };
+        let candidate = Candidate::new(election, timeout);
         candidate.request_votes(&mut self.state);
         self.role = Role::Candidate(candidate);
         match election {
@@ -637,7 +641,7 @@ impl Node {
         }
         self.state.enter_term(term);
         self.state.leader = leader;
-        let timeout = self.state.draw_timeout();
+        let timeout = self.state.draw_vote_timeout();
         match &mut self.role {
             Role::Follower(follower) if !self.state.config.flaws.has(Flaw::TimerByTerm) => {
                 follower.enter_term(timeout);

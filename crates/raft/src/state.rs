@@ -7,6 +7,7 @@ use crate::config::{Config, ReadMode};
 use crate::entry::{Entries, Payload};
 use crate::flaw::Flaw;
 use crate::id::{EntryId, Index, NodeId, Term};
+use crate::limits::ELECTION_DOUBLINGS_MAX;
 use crate::log::RaftLog;
 use crate::membership::{Membership, MembershipChange};
 use crate::message::{Body, Message, Round};
@@ -215,6 +216,17 @@ impl State {
         let begin = ticks * place / count;
         let end = ticks * (place + 1) / count;
         self.rng.draw(ticks + begin, ticks + end.max(begin + 1))
+    }
+
+    /// Returns a timeout for the votes of this term, which doubles with each term that has had no
+    /// leader. A vote takes a sync, so a fixed timeout could be too short every time.
+    ///
+    /// Without a pre-vote the terms also rise during a partition, and say nothing.
+    pub(crate) fn draw_vote_timeout(&mut self) -> u32 {
+        let failed = self.term.0.saturating_sub(self.log.last().term.0).saturating_sub(1);
+        let backs_off = self.config.pre_vote && self.leader.is_none();
+        let doublings = if backs_off { failed.min(ELECTION_DOUBLINGS_MAX) } else { 0 };
+        self.draw_timeout().saturating_mul(1 << doublings)
     }
 
     /// Returns the slot of this voter and the number of slots, or `None` without a leader.

@@ -6,6 +6,8 @@
 
 #[path = "paper/later.rs"]
 mod later;
+#[path = "paper/slow_disk.rs"]
+mod slow_disk;
 mod support;
 #[path = "paper/tables.rs"]
 mod tables;
