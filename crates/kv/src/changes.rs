@@ -8,9 +8,12 @@
 pub(crate) mod late_imports;
 pub(crate) mod recent_commits;
 
+use std::cell::LazyCell;
+
 use kiva_api::store::{ChangePage, KeyResult, KeyVersion, ScanChanges};
 use kiva_base::api_version::KeyMode;
-use kiva_base::{KeyError, LockInfo, RegionId, Timestamp};
+use kiva_base::{KeyError, KeyRange, LockInfo, RegionId, Timestamp};
+use kiva_engine::{Cf, Order};
 use kiva_txn::{ChangeHints, Requirements};
 
 use crate::command::{
@@ -19,6 +22,7 @@ use crate::command::{
 use crate::concurrency_manager::ConcurrencyManager;
 use crate::error::Error;
 use crate::executor::Executor;
+use crate::limits::CHANGE_SCAN_STEP;
 use crate::txn::check_read_ts;
 
 impl Executor {
@@ -50,24 +54,36 @@ struct ScanChangesCommand {
 }
 
 impl ScanChangesCommand {
-    /// Returns the keys to look at. To be called after the snapshot is taken.
+    /// Returns the keys to look at, unless a scan is cheaper. To be called after the snapshot is
+    /// taken.
     ///
     /// NB: Locks are collected first. A lock of the snapshot that has been committed since is then
     /// among the records.
-    fn hints(&self) -> Option<ChangeHints> {
+    fn hints(&self, view: &RegionView<'_>) -> Option<ChangeHints> {
         let ScanChanges { after, until, .. } = self.request;
         let recent = self.manager.recent_commits();
         recent.watch(self.region, self.manager.max_ts().get());
         let locks = self.manager.lock_keys(self.region, self.version, until);
-        Some(ChangeHints { locks, records: recent.keys(self.region, after, until, usize::MAX)? })
+        let range = self.stored_range(view)?;
+        // The index has the commits of the whole region. A scan keeps pace with its steps, and the
+        // first to end wins, so that a narrow feed pays little however far it is behind.
+        let mut scan = LazyCell::new(|| view.snapshot.iter(Cf::Write, &range, Order::Forward));
+        let has_ended = || !(0..CHANGE_SCAN_STEP).all(|_| matches!(scan.next(), Ok(Some(_))));
+        let records = recent.keys(self.region, &range, (after, until), has_ended)?;
+        Some(ChangeHints { locks, records })
+    }
+
+    fn stored_range(&self, view: &RegionView<'_>) -> Option<KeyRange> {
+        let ScanChanges { start, end, .. } = &self.request;
+        Some(view.range.intersect(&view.api.stored_range(KeyMode::Txn, &start.key, end)?))
     }
 
     /// Fails if the client may have passed the commit timestamp of an import before it was written.
     fn check_imports(&self, view: &RegionView<'_>) -> Result<(), KeyError> {
-        let ScanChanges { start, end, after, seen_at, .. } = &self.request;
-        let range = view.api.stored_range(KeyMode::Txn, &start.key, end);
+        let ScanChanges { after, seen_at, .. } = &self.request;
+        let range = self.stored_range(view);
         let imports = self.manager.late_imports();
-        let missed = |range| imports.missed(&view.range.intersect(&range), *after, *seen_at);
+        let missed = |range| imports.missed(&range, *after, *seen_at);
         let Some((commit_ts, written_ts)) = range.and_then(missed) else { return Ok(()) };
         Err(KeyError::Abort(format!(
             "a bulk import has added versions at the past timestamp {commit_ts}, which the changes \
@@ -122,7 +138,7 @@ impl ReadCommand for ScanChangesCommand {
             return Ok(Err(refusal));
         }
         let request = &self.request;
-        let hints = self.hints();
+        let hints = self.hints(view);
         Ok(Ok(kiva_txn::scan_changes(view.snapshot, request, view.range, view.rules, hints)?))
     }
 }

@@ -251,6 +251,9 @@ pub(crate) const QUIET_RANGES_SIZE_MAX: usize = 8 * 1024 * 1024;
 /// microseconds.
 pub(crate) const RECENT_COMMITS_STEP: usize = 1_024;
 
+/// Write records that a scan passes in about the time of that step.
+pub(crate) const CHANGE_SCAN_STEP: usize = RECENT_COMMITS_STEP / 8;
+
 /// Most imports that are remembered for change feeds. A feed notices one within a second, and all
 /// regions of an import share its commit timestamp.
 pub(crate) const LATE_IMPORTS_MAX: usize = 256;

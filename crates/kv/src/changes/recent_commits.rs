@@ -20,7 +20,7 @@ use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::{IgnorePoison, RaftTerm, RegionId, Timestamp, codec};
+use kiva_base::{IgnorePoison, KeyRange, RaftTerm, RegionId, Timestamp, codec};
 use kiva_engine::{Cf, Op, WriteBatch};
 use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::RegionEvent;
@@ -71,31 +71,41 @@ impl RecentCommits {
         }
     }
 
-    /// Returns the stored keys of a region's write records in `(after, until]`; `None` if some may
-    /// be missing, or if they are more than `count_max`.
-    pub(crate) fn keys(
+    /// Returns true if a region is known to have no write record in `(after, until]`.
+    pub(crate) fn is_unchanged(
         &self,
         region: RegionId,
         after: Timestamp,
         until: Timestamp,
-        count_max: usize,
+    ) -> bool {
+        let index = self.index();
+        let first = index.entries.range((region, after.next(), Bytes::new())..).next();
+        index.covers(region, after) && first.is_none_or(|it| it.0 != region || it.1 > until)
+    }
+
+    /// Returns the stored keys of a range's write records in `(after, until]`; `None` if some may
+    /// be missing, or if `gives_up` says so between two steps.
+    pub(crate) fn keys(
+        &self,
+        region: RegionId,
+        range: &KeyRange,
+        (after, until): (Timestamp, Timestamp),
+        mut gives_up: impl FnMut() -> bool,
     ) -> Option<Vec<Bytes>> {
         let mut keys = Vec::new();
         let mut from = Bound::Included((region, after.next(), Bytes::new()));
         // In steps, so that no write waits for a long interval.
         loop {
-            let index = self.index();
-            index.regions.get(&region).filter(|it| it.is_synced && it.floor <= after)?;
+            let index = Some(self.index()).filter(|it| it.covers(region, after))?;
             let rest = index.entries.range((from, Bound::Unbounded));
             let inside = rest.take_while(|entry| entry.0 == region && entry.1 <= until);
             let step: Vec<_> = inside.take(RECENT_COMMITS_STEP).collect();
-            keys.extend(step.iter().map(|entry| entry.2.clone()));
-            if keys.len() > count_max {
+            keys.extend(step.iter().map(|it| &it.2).filter(|key| range.contains(key)).cloned());
+            let Some(&last) = step.get(RECENT_COMMITS_STEP - 1) else { return Some(keys) };
+            from = Bound::Excluded(last.clone());
+            drop(index);
+            if gives_up() {
                 return None;
-            }
-            match step.get(RECENT_COMMITS_STEP - 1) {
-                Some(&last) => from = Bound::Excluded(last.clone()),
-                None => return Some(keys),
             }
         }
     }
@@ -161,6 +171,10 @@ impl RecentCommits {
 }
 
 impl CommitIndex {
+    fn covers(&self, region: RegionId, after: Timestamp) -> bool {
+        self.regions.get(&region).is_some_and(|it| it.is_synced && it.floor <= after)
+    }
+
     fn add(&mut self, id: RegionId, commit_ts: Timestamp, key: &[u8]) {
         let Some(region) = self.regions.get_mut(&id).filter(|it| it.floor < commit_ts) else {
             return;
@@ -233,7 +247,10 @@ mod tests {
     }
 
     fn count(recent: &RecentCommits, after_ms: u64, until_ms: u64) -> Option<usize> {
-        recent.keys(region(), ms(after_ms), ms(until_ms), usize::MAX).map(|keys| keys.len())
+        let keys = recent.keys(region(), &KeyRange::ALL, (ms(after_ms), ms(until_ms)), || false);
+        let count = keys.map(|keys| keys.len());
+        assert_eq!(recent.is_unchanged(region(), ms(after_ms), ms(until_ms)), count == Some(0));
+        count
     }
 
     #[test]
@@ -255,6 +272,11 @@ mod tests {
         assert_eq!(count(&recent, 20, 23), Some(3));
         assert_eq!(count(&recent, 10, 10 + RECENT_COMMITS_STEP as u64), Some(RECENT_COMMITS_STEP));
         assert_eq!(count(&recent, 10, 9_000), Some(4_990));
+        assert_eq!(count(&recent, 20, 20), Some(0));
+        let of_others = |until_ms| {
+            recent.keys(region(), &KeyRange::prefix("x"), (ms(10), ms(until_ms)), || true)
+        };
+        assert_eq!([1_000, 9_000].map(of_others), [Some(Vec::new()), None]);
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl Executor {
         recent.watch(region.id, manager.max_ts().get());
         let locks = manager.lock_keys(region.id, region.epoch.version, until);
         locks.is_some_and(|locks| locks.is_empty())
-            && recent.keys(region.id, after, until, 0).is_some()
+            && recent.is_unchanged(region.id, after, until)
             && manager.late_imports().missed(&region.range, after, seen_at).is_none()
             && after >= self.router().gc_watermark().get()
     }

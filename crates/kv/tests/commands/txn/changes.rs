@@ -109,6 +109,25 @@ fn an_interval_has_its_puts_and_deletes_and_nothing_else() {
 }
 
 #[test]
+fn a_narrow_range_is_scanned_when_its_region_has_many_commits() {
+    let store = &watched_store();
+    let t = COVERED;
+    put(store, "a", "old", t);
+    put(store, "a", "new", t + 2);
+    let keys = Vec::from_iter((0..3_000).map(|number| format!("k{number}")));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    let pairs = Vec::from_iter(keys.iter().map(|key| (*key, "v")));
+    write(store, prewrite(&pairs, t + 3)).expect("no conflict");
+    write(store, commit(&keys, t + 3, t + 4)).expect("locked");
+
+    // Only a scan meets the old version, which gives it one more page.
+    let narrow = |until| ScanChanges { end: "b".into(), page_size: 1, ..request(t, until) };
+    assert_eq!(pages(store, t, narrow(t + 2)), ["a@2 old>new"]);
+    assert_eq!(pages(store, t, narrow(t + 4)), ["a@2 old>new", ""]);
+    assert_eq!(pages(store, t, request(t, t + 4)).concat().matches('@').count(), 3_001);
+}
+
+#[test]
 fn only_locks_that_may_commit_in_the_interval_block_it() {
     with_and_without_index(|store, t| {
         let locking = requests::lock_request("p", t + 1);
