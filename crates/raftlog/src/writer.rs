@@ -72,18 +72,20 @@ impl SegmentWriter {
         !self.is_sealed && end <= self.segment.trailer()
     }
 
-    /// Appends zeros to a small record in the buffer that reaches blocks which were never written.
-    /// A sync of such a block also has to write the file's metadata, and takes twice as long. The
-    /// zeros spare the next records that.
-    fn fill_ahead(&mut self) {
+    /// Returns the zeros to write behind the record in the buffer, if that is small and reaches
+    /// blocks which were never written. A sync of such a block also has to write the file's
+    /// metadata, and takes twice as long. The zeros spare the next records that.
+    fn zeros_ahead(&mut self) -> Option<&'static [u8]> {
+        static ZEROS: [u8; ZERO_FILL_BYTES as usize] = [0; _];
         let size = self.buffer.len() as u64;
         // In proportion for the small segments of tests.
         let step = ZERO_FILL_BYTES.min(self.segment.size / 8);
         let end = self.offset + size;
-        if self.segment.is_new && end > self.zeros_end && size <= step / ZERO_FILL_RECORDS_MIN {
-            self.zeros_end = (end + step).min(self.segment.trailer());
-            self.buffer.resize((self.zeros_end - self.offset) as usize, 0);
+        if !self.segment.is_new || end <= self.zeros_end || size > step / ZERO_FILL_RECORDS_MIN {
+            return None;
         }
+        self.zeros_end = (end + step).min(self.segment.trailer());
+        Some(&ZEROS[..(self.zeros_end - end) as usize])
     }
 
     /// Encodes a record into the buffer, for the end of the log.
@@ -183,8 +185,10 @@ impl Shared {
     ) -> Result<u64, LogWriteError> {
         let synced = self.durable().0;
         let header = writer.encode(RecordKind::Batch, synced, directory, batch);
-        writer.fill_ahead();
         let offset = writer.offset;
+        if let Some(zeros) = writer.zeros_ahead() {
+            self.write_at(&writer.segment, offset + writer.buffer.len() as u64, zeros)?;
+        }
         self.write_at(&writer.segment, offset, &writer.buffer)?;
         // One large batch must not keep its memory for ever.
         if writer.buffer.capacity() > WRITE_BUFFER_BYTES_MAX {
