@@ -27,7 +27,12 @@ fn all_seeds_pass(kind: WorkloadKind) {
     let position =
         WorkloadKind::ALL.iter().position(|it| *it == kind).expect("the workload is in the list")
             as u64;
-    pass((0..seeds()).filter(|seed| seed % WorkloadKind::ALL.len() as u64 == position), kind);
+    let kinds = WorkloadKind::ALL.len() as u64;
+    // A short run has a single seed, and those of the first two rounds leave out some faults.
+    let first = 2 * kinds + position;
+    let profile = kind.fault_profile(first, FAULT_TIME);
+    assert!(profile.disk_faults.is_some(), "the first seed has no disk faults");
+    pass((first..2 * kinds + seeds()).step_by(WorkloadKind::ALL.len()), kind);
 }
 
 fn pass(seeds: impl IntoIterator<Item = u64>, kind: WorkloadKind) -> Vec<RunSummary> {
