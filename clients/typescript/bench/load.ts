@@ -45,30 +45,60 @@ async function cpuOfWatches(count: number): Promise<number> {
   return cpu;
 }
 
-/** Uses streams of HTTP/2, because as many connections would need a higher limit of open files. */
-async function peakMiBOfWatches(count: number): Promise<number> {
-  const session = http2.connect(`http://${address}`, { maxSessionMemory: 1024 });
-  const start = async (prefix: string) => {
-    const stream = session.request({ ":method": "POST", ":path": "/kiva/v1/txn/watch" });
-    stream.end(JSON.stringify({ range: { prefix } }));
-    const lines = createInterface(stream)[Symbol.asyncIterator]();
-    const waitFor = async (expected: string) => {
-      for (;;) {
-        const { type, error } = JSON.parse((await lines.next()).value);
-        if (error) throw new Error(error);
-        if (type === expected) return;
+/** Watch that notes its progress. */
+interface Watch {
+  /** Physical time of the last resolved timestamp, in Unix milliseconds. */
+  resolvedMs: number;
+  commits: number;
+}
+
+function startWatch(session: http2.ClientHttp2Session, prefix: string): Promise<Watch> {
+  const stream = session.request({ ":method": "POST", ":path": "/kiva/v1/txn/watch" });
+  stream.end(JSON.stringify({ range: { prefix } }));
+  const watch = { resolvedMs: 0, commits: 0 };
+  return new Promise((started) => {
+    createInterface(stream).on("line", (line) => {
+      // The end of the measurement may cut a line short.
+      if (session.destroyed) return;
+      const { type, ts, error } = JSON.parse(line);
+      if (error) throw new Error(error);
+      if (type === "commit") watch.commits++;
+      if (type === "resolved") {
+        watch.resolvedMs = Number(ts) / 2 ** 18;
+        started(watch);
       }
-    };
-    await waitFor("resolved");
-    return { waitFor };
-  };
-  const watches = await Promise.all(prefixes(count).map(start));
-  await client.run((txn) => {
-    for (const prefix of prefixes(count)) txn.put(prefix, Buffer.alloc(256, "v"));
+    });
   });
-  await Promise.all(watches.map((it) => it.waitFor("commit")));
+}
+
+const putAll = (keys: string[], size: number) =>
+  client.run((txn) => {
+    for (const key of keys) txn.put(key, Buffer.alloc(size, "v"));
+  });
+
+/** Writes 1,500 keys a second for 15 seconds, and returns the seconds that the last watch lags. */
+async function lagUnderWrites(watches: Watch[]): Promise<number> {
+  const anyKey = () => `watched/${Math.floor(Math.random() * watches.length)}/`;
+  for (const end = Date.now() + 15_000; Date.now() < end; ) {
+    await Promise.all([putAll(Array.from({ length: 150 }, anyKey), 16), sleep(100)]);
+  }
+  return (Date.now() - Math.min(...watches.map((it) => it.resolvedMs))) / 1000;
+}
+
+/** Uses streams of HTTP/2, because as many connections would need a higher limit of open files. */
+async function measureManyWatches(): Promise<void> {
+  const session = http2.connect(`http://${address}`, { maxSessionMemory: 1024 });
+  const keys = prefixes(10_000);
+  const watches = await Promise.all(keys.map((prefix) => startWatch(session, prefix)));
+  const before = await lagUnderWrites(watches);
+  // More than a shared round takes, so most watches have to catch up by themselves.
+  await putAll(keys, 700);
+  const after = await lagUnderWrites(watches);
+  if (watches.some((it) => it.commits === 0)) throw new Error("a watch has not seen the burst");
   session.destroy();
-  return Number(/VmHWM:\s*(\d+)/.exec(storeFile("status"))?.[1]) / 1024;
+  const peakMiB = Number(/VmHWM:\s*(\d+)/.exec(storeFile("status"))?.[1]) / 1024;
+  report("MiB of a store with 10,000 watches; its budget", peakMiB, budgetMiB);
+  report("their lag in s: 15 s after a burst; before it", after, before);
 }
 
 report("sockets for 2,000 concurrent reads; the bound", await socketsOfReads(2000), maxConnections);
@@ -76,4 +106,4 @@ for (let round = 0; round < Number(rounds); round++) {
   const one = await cpuOfWatches(1);
   report("% of a core in a store: 250 idle watches; one", await cpuOfWatches(250), one);
 }
-report("MiB of a store with 10,000 watches; its budget", await peakMiBOfWatches(10_000), budgetMiB);
+await measureManyWatches();
