@@ -17,6 +17,7 @@
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
+//! | [`versions`] | clients, chart and changelog have the version of the workspace |
 //! | [`witnesses`] | every seeded bug names a test that finds it |
 
 mod absences;
@@ -31,6 +32,7 @@ mod modules;
 mod reach;
 mod repo;
 mod source;
+mod versions;
 mod witnesses;
 
 use std::fmt;
@@ -66,7 +68,8 @@ impl fmt::Display for Finding {
 /// A rule: returns its findings in a repository.
 type Rule = fn(&Repo) -> Vec<Finding>;
 
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 11] = [
+    versions::check,
     layers::check,
     modules::check,
     manifests::check,

@@ -1,4 +1,4 @@
-//! Client for Kiva, and for TiKV, whose protocol it speaks.
+//! Client for Kiva. It speaks TiKV's protocol, but is tested only with Kiva's servers.
 //!
 //! ## Modules
 //!

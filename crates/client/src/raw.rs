@@ -13,8 +13,9 @@
 //!  client B                             put k=2 ──▶ k=2, acknowledged
 //! ```
 //!
-//! The delayed request overwrites a newer, acknowledged value. The only writer of a key may repeat
-//! its puts and deletes; a [`Raw::compare_and_swap`] must never be repeated.
+//! The delayed request overwrites a newer, acknowledged value. So a repeated put or delete is
+//! harmless only if nobody, its own writer included, gives the key another value afterwards. A
+//! [`Raw::compare_and_swap`] must never be repeated.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

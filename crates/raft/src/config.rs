@@ -14,8 +14,8 @@ pub struct Config {
     /// Ticks between heartbeats of a leader. Default 2.
     pub heartbeat_ticks: u32,
     /// Shortest election timeout, in ticks; each is drawn from `election_ticks..2 *
-    /// election_ticks` (Raft §5.2, §9.3). With a pre-vote, failed elections make it up to four times
-    /// as long. Default 10.
+    /// election_ticks` (Raft §5.2, §9.3). With a pre-vote, failed elections make it up to four
+    /// times as long. Default 10.
     pub election_ticks: u32,
     /// Runs a pre-vote before the term is raised (thesis §9.6). Default on.
     pub pre_vote: bool,

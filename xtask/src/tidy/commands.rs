@@ -16,9 +16,9 @@ use super::repo::{File, Repo};
 use crate::ci;
 
 /// Commands of cargo, its plugins and aliases.
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 16] = [
     "balance", "bench", "build", "check", "clippy", "doc", "fmt", "fuzz", "install", "mutants",
-    "run", "sim", "test", "tree", "update",
+    "package", "run", "sim", "test", "tree", "update",
 ];
 
 /// Flags that select a target, and the folder with such targets.
