@@ -27,6 +27,8 @@ mod exit;
 mod logs;
 mod manual;
 mod playground;
+#[cfg(test)]
+mod reference;
 mod runtime;
 mod scheduler;
 mod security;
@@ -43,11 +45,14 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, wants_colour};
 
+/// Release and commit of this build.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILD_COMMIT"), ")");
+
 /// Distributed transactional key-value store, compatible with TiKV
 #[derive(Debug, Parser)]
 #[command(
     name = "kiva",
-    version,
+    version = VERSION,
     propagate_version = true,
     subcommand_required = true,
     arg_required_else_help = true,

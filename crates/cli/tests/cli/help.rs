@@ -35,6 +35,15 @@ fn visit(path: &[&str], seen: &mut Vec<String>) {
 }
 
 #[test]
+fn the_version_names_the_commit() {
+    let mut git = std::process::Command::new("git");
+    git.args(["--git-dir=../../.git", "rev-parse", "--short=8", "HEAD"]);
+    let commit = kiva_launcher::output(&mut git).unwrap_or_else(|_| "unknown".into());
+    let expected = format!("kiva {} (commit {})\n", env!("CARGO_PKG_VERSION"), commit.trim());
+    assert_eq!(kiva(&["--version"]).done(), expected);
+}
+
+#[test]
 fn every_command_has_help() {
     let mut seen = Vec::new();
     visit(&[], &mut seen);

@@ -87,7 +87,7 @@ impl Setting {
         },
         Self {
             name: "replicas",
-            about: "peers per region, unless a placement rule applies",
+            about: "peers per region, unless a rule applies; `as born` is the initial number",
             get: |config| {
                 config.replicas.map_or(INITIAL_REPLICAS.to_owned(), |count| count.to_string())
             },
