@@ -1,4 +1,4 @@
-//! Every path and every section that a document names exists.
+//! Every path, section and test that a document names exists.
 //!
 //! Two kinds of words are taken for paths: the target of a link, seen from the document, and a
 //! word in backticks that begins with a folder of the root or of a crate, or is the name of a
@@ -36,6 +36,14 @@ pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
                 let instead = "name the file as it is now, or describe it in words";
                 findings.push(Finding::new(&document.path, position + 1, wrong, instead));
             }
+            for (name, path) in functions(line) {
+                let source = repo.text(&resolve(folder, path));
+                if source.is_some_and(|text| !text.contains(&format!("fn {name}("))) {
+                    let wrong = format!("`{path}` has no function `{name}`");
+                    let instead = "name the test that checks this now";
+                    findings.push(Finding::new(&document.path, position + 1, wrong, instead));
+                }
+            }
             for (path, anchor) in sections(line) {
                 let target = match path {
                     "" => document.path.clone(),
@@ -51,6 +59,15 @@ pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Links to Rust sources whose text is the name of a function, as name and path.
+fn functions(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    let links = line.split("[`").filter_map(|rest| rest.split(')').next()?.split_once("`]("));
+    let is_snake_case = |c| matches!(c, 'a'..='z' | '0'..='9' | '_');
+    links.filter(move |(name, path)| {
+        path.ends_with(".rs") && name.contains('_') && name.chars().all(is_snake_case)
+    })
 }
 
 /// Links to sections, as path and anchor. The path is empty within a document.
@@ -109,7 +126,7 @@ mod tests {
             ("docs/page.md", line),
             ("docs/other.md", "# Other\n## Two, and `three`\n"),
             ("README.md", "## Tests\n"),
-            ("crates/kv/src/executor.rs", ""),
+            ("crates/kv/src/executor.rs", "fn a_test() {}"),
         ];
         check(&Repo::of(&files)).len()
     }
@@ -124,6 +141,7 @@ mod tests {
             "```\ncargo run crates/none/x.rs `docs/none.md`\n```",
             "[below](#below)\n# Below",
             "[a section](other.md#two-and-three)",
+            "[`a_test`](../crates/kv/src/executor.rs)",
         ] {
             assert_eq!(count(good), 0, "{good}");
         }
@@ -140,6 +158,7 @@ mod tests {
             "in `docs/gone/`",
             "[below](#below)",
             "[a section](other.md#four)",
+            "[`a_lost_test`](../crates/kv/src/executor.rs)",
         ] {
             assert_eq!(count(bad), 1, "{bad}");
         }
