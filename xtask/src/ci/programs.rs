@@ -107,6 +107,19 @@ impl StepContext<'_> {
         })
     }
 
+    /// Runs the commands of the tour. Cargo would accept a filter that matches no test.
+    pub(super) fn tour(&self) -> Result<bool> {
+        let page = fs::read_to_string(self.root.join("docs/tour.md"))?;
+        let lines = Vec::from_iter(page.lines().filter(|line| line.starts_with("cargo ")));
+        ensure!(!lines.is_empty(), "the tour has no commands");
+        all(lines, |line| {
+            println!("   {line}");
+            let output = kiva_launcher::output(&mut self.command(line)?)?;
+            ensure!(!output.contains("running 0 tests"), "no test has this name");
+            Ok(true)
+        })
+    }
+
     /// Builds a binary with the features of the whole workspace, which the tests have too.
     fn build(&self, flags: &str, path: &str) -> Result<PathBuf> {
         ensure!(self.cargo(&format!("build --locked {flags}"))?, "the build of {path} failed");

@@ -9,7 +9,7 @@ use crate::{licenses, tidy};
 
 /// Commits from which a cluster can be upgraded, the oldest first.
 pub(super) const RELEASES: [&str; 4] = ["797f41b", "c654ccd2", "fc6f21b1", LAST_RELEASE];
-const LAST_RELEASE: &str = "1f956a59";
+pub(crate) const LAST_RELEASE: &str = "1f956a59";
 
 /// Test programs that start processes.
 const PROCESS_TESTS: &str = "--test=cli --test=examples --test=failover --test=kill";
@@ -121,6 +121,7 @@ pub(super) const STEPS: &[CiStep] = &[
     full("features", First, 5, |ci| {
         all(FEATURE_SETS, |set| ci.cargo(&format!("clippy --locked {set} -- -D warnings")))
     }),
+    full("tour", First, 5, |ci| ci.tour()),
     full("build-release", First, 20, |ci| ci.binary().map(|_| true)),
     full("build-etcd", First, 10, |ci| ci.compat("etcd-build")),
     full("etcd", Background, 16, |ci| ci.compat("etcd")),
@@ -134,6 +135,8 @@ pub(super) const STEPS: &[CiStep] = &[
     full("browser", Background, 3, |ci| ci.compat("browser")),
     full("helm", Background, 15, |ci| ci.compat("helm")),
     full("release-packages", Foreground, 2, |ci| ci.check("packaging/check")),
+    full("crates", Foreground, 6, |ci| ci.check("packaging/check --crates")),
+    full("git-install", Foreground, 8, |ci| ci.program("packaging/check --git")),
     full("migration", Foreground, 16, |ci| ci.compat("migration --check-pause")),
     full("maintenance", Foreground, 10, |ci| ci.compat("maintenance")),
     full("all-upgrades", Foreground, 35, |ci| {
@@ -147,6 +150,7 @@ pub(super) const STEPS: &[CiStep] = &[
     }),
     full("failover", Foreground, 22, |ci| ci.task("failover --rounds 2 --client both")),
     full("counts", Foreground, 20, |ci| ci.task("counts")),
+    full("fuzz", Foreground, 30, |ci| ci.program("fuzz/run")),
     full("simulations", Idle, 90, |ci| {
         let tests = "--profile=sim -p kiva-testkit --test=cluster --test=stress";
         let seeds = [("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3"), IDLE_TIMEOUT];
