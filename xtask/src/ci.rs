@@ -24,6 +24,7 @@ use anyhow::{Context, Result};
 use self::lanes::Lane;
 use self::programs::StepContext;
 use self::record::{Pass, PassRecord};
+pub(crate) use self::steps::LAST_RELEASE;
 use self::steps::{CiStep, STEPS, Tier};
 
 /// Environment variable with the time limit of a test program, in seconds.
@@ -210,7 +211,7 @@ pub(crate) fn forbids_skips() -> bool {
 }
 
 /// Returns a command that may start cargo.
-fn command(program: impl AsRef<OsStr>) -> Command {
+pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     // The outer cargo has described this package in variables. The build script of `ring` watches
     // them, and everything above it would be built again.

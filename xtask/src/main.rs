@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-use self::measure::{age, backup, endure, figures, flood, scale, sustained};
+use self::measure::{age, backup, endure, figures, fill, flood, scale, sustained};
 
 /// Tasks of the repository
 #[derive(Parser)]
@@ -56,6 +56,8 @@ enum Task {
     /// Run the work of TiDB, YCSB, JuiceFS and etcd's clients at real size, also over slow links
     Workloads(workloads::Plan),
     /// Write and verify much data through the official client while stores die and regions move
+    Fill(fill::Plan),
+    /// Run all clients for an hour under faults, and check histories, backups and resources (Linux)
     Endure(endure::Plan),
     /// Back up and restore under load while processes are killed, and compare every key
     Backup(backup::Plan),
@@ -85,6 +87,7 @@ impl Task {
             Self::Flood(plan) => flood::run(root, &plan),
             Self::Limits(plan) => limits::run(root, &plan),
             Self::Workloads(plan) => workloads::run(root, &plan),
+            Self::Fill(plan) => fill::run(root, &plan),
             Self::Endure(plan) => endure::run(root, &plan),
             Self::Backup(plan) => backup::run(root, &plan),
             Self::Failover(plan) => failover::run(root, &plan),
@@ -147,7 +150,7 @@ mod tests {
 
     #[test]
     fn all_measurements_take_a_binary_and_only_sustained_several() {
-        for task in ["age", "backup", "endure", "figures", "flood", "scale", "sustained"] {
+        for task in ["age", "backup", "endure", "figures", "fill", "flood", "scale", "sustained"] {
             assert!(Task::from_words(&[task, "--binary", "a", "--data-dir", "d"]).is_ok());
             let several = Task::from_words(&[task, "--binary", "a", "--binary", "b"]);
             assert_eq!(several.is_ok(), task == "sustained", "{task}");

@@ -14,6 +14,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod endure;
 pub(crate) mod figures;
+pub(crate) mod fill;
 pub(crate) mod flood;
 mod plot;
 mod sample;

@@ -107,6 +107,16 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     Ok(true)
 }
 
+/// Packages a binary in `folder`, and returns the one from the unpacked archive.
+pub(crate) fn packaged(root: &Path, binary: &Path, folder: &Path) -> Result<PathBuf> {
+    let flags = ["package".as_ref(), "--binary".as_ref(), binary, "--out".as_ref(), folder];
+    run(root, &clap::Parser::try_parse_from(flags)?)?;
+    let archive = format!("kiva-{VERSION}-{}-linux.tar.gz", std::env::consts::ARCH);
+    let unpack = ["--extract", "--strip-components=1", "--file", &archive];
+    output(Command::new("tar").args(unpack).current_dir(folder))?;
+    Ok(folder.join("kiva"))
+}
+
 /// Input of all packages.
 struct Packer<'a> {
     root: &'a Path,

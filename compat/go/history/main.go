@@ -1,18 +1,22 @@
-// Front end of the official Go client for `compat/run history`.
+// Front end of the official Go clients of TiKV and etcd, for checked histories.
 //
-// `history SCHEDULER` prints `ready ADDRESS`. Each connection to that address carries one plan and
-// its reply, in JSON. tests/history/model.rs explains the fields.
+// `history [-etcd] SCHEDULERS` prints `ready ADDRESS`. Each connection to that address carries one
+// plan and its reply, in JSON. tests/history/model.rs explains the fields. With `KIVA_CA_PATH`,
+// `KIVA_CERT_PATH` and `KIVA_KEY_PATH` it uses TLS.
 package main
 
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/pingcap/log"
+	"github.com/tikv/client-go/v2/config"
 	tikverr "github.com/tikv/client-go/v2/error"
 	"github.com/tikv/client-go/v2/kv"
 	"github.com/tikv/client-go/v2/txnkv"
@@ -26,6 +30,12 @@ import (
 const lockWaitMs = 1000
 
 var ctx = context.Background()
+
+var security = config.NewSecurity(
+	os.Getenv("KIVA_CA_PATH"), os.Getenv("KIVA_CERT_PATH"), os.Getenv("KIVA_KEY_PATH"), nil)
+
+// executor runs a plan, adds its reads to the snapshot, and returns the outcome.
+type executor func(p plan, snapshot map[string]string) (string, error)
 
 type plan struct {
 	ID                              uint64
@@ -42,23 +52,37 @@ type reply struct {
 func main() {
 	// The test ends this process.
 	Timeout.Stop()
-	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{})
-	// By default, an abandoned pessimistic lock blocks its key for 20 seconds.
-	transaction.ManagedLockTTL = 3000
-	client := OK(txnkv.NewClient(os.Args[1:]))
+	usesEtcd := flag.Bool("etcd", false, "use etcd's client and keys")
+	flag.Parse()
+	connect := connectTiKV
+	if *usesEtcd {
+		connect = connectEtcd
+	}
+	execute := connect(strings.Split(flag.Arg(0), ","))
 	listener := OK(net.Listen("tcp", "127.0.0.1:0"))
 	fmt.Println("ready", listener.Addr())
 	for {
-		go serve(client, OK(listener.Accept()))
+		go serve(execute, OK(listener.Accept()))
 	}
 }
 
-func serve(client *txnkv.Client, connection net.Conn) {
+func connectTiKV(schedulers []string) executor {
+	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{})
+	config.UpdateGlobal(func(conf *config.Config) { conf.Security = security })
+	// By default, an abandoned pessimistic lock blocks its key for 20 seconds.
+	transaction.ManagedLockTTL = 3000
+	client := OK(txnkv.NewClient(schedulers))
+	return func(p plan, snapshot map[string]string) (string, error) {
+		return p.execute(client, snapshot)
+	}
+}
+
+func serve(execute executor, connection net.Conn) {
 	defer connection.Close()
 	var p plan
 	Must(json.NewDecoder(connection).Decode(&p))
 	snapshot := map[string]string{}
-	outcome, err := p.execute(client, snapshot)
+	outcome, err := execute(p, snapshot)
 	Must(json.NewEncoder(connection).Encode(reply{snapshot, outcome, fmt.Sprint(err)}))
 }
 

@@ -96,17 +96,33 @@ fn check_order(history: &[Record], last: &Lists) -> impl Iterator<Item = TxnId> 
             edges.extend(last[key].get(seen.len()).map(|id| (snapshot, commit(id))));
         }
     }
-    // An edge of a cycle has both a predecessor and a successor.
-    loop {
-        let count = edges.len();
-        let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
-        edges.retain(|(source, target)| targets.contains(source) && sources.contains(target));
-        if edges.len() == count {
-            return sources.into_iter().map(|(id, _)| id);
-        }
-    }
+    let reversed = behind_cycles(edges).into_iter().map(|(source, target)| (target, source));
+    behind_cycles(reversed).into_iter().map(|((id, _), _)| id)
 }
 
+/// Returns the edges that a topological sort cannot remove.
+fn behind_cycles<T: Copy + Ord>(edges: impl IntoIterator<Item = (T, T)>) -> Vec<(T, T)> {
+    let mut successors = BTreeMap::<T, Vec<T>>::new();
+    let mut incoming = BTreeMap::<T, usize>::new();
+    for (source, target) in edges {
+        successors.entry(source).or_default().push(target);
+        *incoming.entry(target).or_default() += 1;
+    }
+    let mut free =
+        Vec::from_iter(successors.keys().copied().filter(|it| !incoming.contains_key(it)));
+    while let Some(source) = free.pop() {
+        for target in successors.remove(&source).unwrap_or_default() {
+            let count = incoming.get_mut(&target).expect("counted above");
+            *count -= 1;
+            if *count == 0 {
+                free.push(target);
+            }
+        }
+    }
+    successors.iter().flat_map(|(source, all)| all.iter().map(|it| (*source, *it))).collect()
+}
+
+#[cfg(test)]
 mod tests {
     use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@
 mod checker;
 #[path = "../cluster/mod.rs"]
 mod cluster;
-mod go_client;
+mod front_end;
 mod model;
 mod network;
 mod plans;

@@ -1,26 +1,29 @@
 //! Both clients, and the history of their transactions.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use crate::go_client::GoClient;
+use crate::front_end::FrontEnd;
 use crate::model::{Client, Lists, Mode, Outcome, Plan, Record};
 use crate::rust_client::RustClient;
 use crate::{checker, plans, retry};
 
 pub struct Recorder {
     rust: RustClient,
-    go: GoClient,
+    go: FrontEnd,
     history: Mutex<Vec<Record>>,
 }
 
 impl Recorder {
     pub fn connect(scheduler: String) -> Self {
         let rust = RustClient::connect(scheduler.clone());
-        Self { rust, go: GoClient::connect(scheduler), history: Mutex::default() }
+        let program = std::env::var_os("KIVA_GO_HISTORY").expect("compat/run names the program");
+        let go = FrontEnd::start(Command::new(program).arg(scheduler));
+        Self { rust, go, history: Mutex::default() }
     }
 
     /// Executes and records a transaction. Returns its reads, or fails unless it has committed.

@@ -1,139 +1,115 @@
-//! Much data through the official client while the cluster changes under it.
+//! An hour of faults under the load of all clients, on the packaged binary.
 //!
-//! Three stores take the data, and their one region becomes dozens. At a third one store is killed
-//! for good and an empty one comes; at two thirds the regions are scattered. Then every key is read
-//! back, the regions have to cover all keys, and their replicas to be equal.
+//! `compat/examples/endure` runs the cluster, and checks histories and backups. This task checks
+//! its samples: the peak of each resource in the last quarter may hardly exceed that in the third.
 
-use std::io::{BufRead, BufReader};
+use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use kiva_launcher::LaunchedNode::Store;
-use kiva_launcher::ProcessCluster;
-use serde_json::Value;
+use anyhow::{Context, Result};
 
-use super::{CommonFlags, Harness};
-use crate::{compat, servers};
+use super::table::Table;
+use super::{CommonFlags, plot};
+use crate::{ci, compat, package};
 
-/// Milliseconds after which the peers on a silent store are replaced: the least there is.
-const DOWN_MS: u32 = 15_000;
+/// Tolerated rise of a peak: a share, and an amount for small counts.
+const RISE_MAX: (f64, f64) = (0.1, 4.0);
 
-/// Settings of the stores: regions are half as large as usual, so that there are dozens.
-const SMALL_REGIONS: &str = "region-max-bytes = 201326592\nregion-piece-bytes = 134217728";
-
-/// Comparisons of the replicas until the new store has caught up, and the pause between them.
-const LOOKS_MAX: usize = 120;
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// Points of minutes and amounts, by resource and node.
+type ResourceUse<'a> = BTreeMap<&'a str, BTreeMap<String, Vec<(f64, f64)>>>;
 
 #[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// Number of keys; the default takes 30 GB of disk
-    #[arg(long, default_value_t = 5_000_000)]
+    /// Duration of the faults; in a short run the caches and logs are still growing
+    #[arg(long, default_value_t = 60)]
+    minutes: u64,
+    /// Number of keys that are overwritten in the background
+    #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// Size of a value in bytes
+    /// Size of their values in bytes
     #[arg(long, default_value_t = 1_024)]
     value_size: u64,
     #[command(flatten)]
     common: CommonFlags,
 }
 
-/// Builds, runs and checks; an error names the failed check.
+/// Builds, runs and checks; false if a check fails.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let client = compat::example(root, "fill-client")?;
-    plan.common.run(root, "endure", |harness| play(harness, &client, plan))?;
-    Ok(true)
-}
-
-#[expect(clippy::disallowed_methods, reason = "it is timed")]
-fn play(harness: Harness<'_>, client: &Path, plan: &Plan) -> Result<()> {
-    let config = format!("[scheduler]\nstore-down-ms = {DOWN_MS}\n[store]\n{SMALL_REGIONS}");
-    let mut cluster = harness.cluster(3, &config)?;
-    let started = Instant::now();
-    let told = |what: &str| println!("{:7.1} s  {what}", started.elapsed().as_secs_f64());
-    told(&format!("writing {} keys of {} bytes", plan.keys, plan.value_size));
-    fill(client, &cluster.schedulers(), "write", plan, |percent| {
-        if percent == 33 {
-            cluster.kill(Store(1))?;
-            cluster.start(Store(3))?;
-            told("a store is killed, and an empty one comes");
-        }
-        if percent == 66 {
-            // Regions that have another operator are left out.
-            let _ = ctl(&cluster, &["region", "scatter"])?;
-            told("the regions are scattered");
-        }
-        Ok(())
+    let target = compat::target_dir(root)?;
+    let samples = target.join("endure.tsv");
+    let mut old = ci::command(root.join("compat/old-binary"));
+    let old = kiva_launcher::output(old.arg(ci::LAST_RELEASE).env("CARGO_TARGET_DIR", &target))?;
+    let status = plan.common.run(root, "endure", |harness| {
+        let folder = std::path::absolute(harness.folder)?;
+        Ok(ci::command(root.join("compat/run"))
+            .arg("endure")
+            .args([plan.minutes, plan.keys, plan.value_size].map(|it| it.to_string()))
+            .arg(&samples)
+            .env("KIVA_BIN", package::packaged(root, harness.binary, &folder)?)
+            .env("KIVA_OLD_BIN", old.trim())
+            .env("CARGO_TARGET_DIR", target.join("compat"))
+            .env("TMPDIR", folder)
+            .status()?)
     })?;
-    told(&format!("written: {} regions", regions(&cluster)?));
-    fill(client, &cluster.schedulers(), "check", plan, |_| Ok(()))?;
-    told("every key is as it was written");
-    for _ in 0..LOOKS_MAX {
-        match ctl(&cluster, &["region", "check"])? {
-            Some(0) => {
-                told(&format!("all replicas of {} regions agree", regions(&cluster)?));
-                return Ok(());
-            }
-            // Some could not be compared, because the new store is still being filled.
-            Some(3) => thread::sleep(LOOK_PAUSE),
-            status => bail!("replicas differ: `kiva ctl region check` ends with {status:?}"),
+    Ok(status.success() && report(&samples)?)
+}
+
+/// Prints and plots the use of resources; false if one is not level.
+fn report(samples: &Path) -> Result<bool> {
+    let text = fs::read_to_string(samples)?;
+    let resources = parse(&text).context("malformed samples")?;
+    let table =
+        Table::start(&[&format!("{:24}", "peak"), "third quarter", "last quarter", "level"]);
+    let mut all_are_level = !resources.is_empty();
+    for (resource, nodes) in &resources {
+        for (node, points) in nodes {
+            let peaks = peaks(points);
+            all_are_level &= is_level(peaks);
+            let [third, last] = peaks.map(|peak| format!("{peak:.0}"));
+            let verdict = if is_level(peaks) { "yes" } else { "NO" };
+            table.row(&[&format!("{node}: {resource}"), &third, &last, verdict]);
         }
     }
-    bail!("the new store does not get all replicas")
+    let charts = resources.into_iter().map(|(name, nodes)| (name, Vec::from_iter(nodes)));
+    let path = samples.with_extension("svg");
+    fs::write(&path, plot::stacked("min", &Vec::from_iter(charts)))?;
+    println!("\n{}", path.display());
+    Ok(all_are_level)
 }
 
-/// Has the client write or check everything, and hears of each percent.
-fn fill(
-    client: &Path,
-    scheduler: &str,
-    verb: &str,
-    plan: &Plan,
-    mut at: impl FnMut(u64) -> Result<()>,
-) -> Result<()> {
-    let keys = plan.keys.to_string();
-    let bytes = plan.value_size.to_string();
-    let mut child = Command::new(client)
-        .args([scheduler, verb, &keys, &bytes])
-        .stdout(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("start {}", client.display()))?;
-    let output = child.stdout.take().context("its output is piped")?;
-    for line in BufReader::new(output).lines() {
-        let line = line?;
-        match line.strip_suffix(" %").and_then(|percent| percent.parse().ok()) {
-            Some(percent) => at(percent)?,
-            None => println!("           {verb}: {line}"),
-        }
+fn parse(text: &str) -> Option<ResourceUse<'_>> {
+    let mut resources = ResourceUse::new();
+    for line in text.lines() {
+        let [resource, node, seconds, amount] = Vec::from_iter(line.split('\t')).try_into().ok()?;
+        let point = (seconds.parse::<f64>().ok()? / 60.0, amount.parse().ok()?);
+        resources.entry(resource).or_default().entry(node.into()).or_default().push(point);
     }
-    let status = child.wait()?;
-    ensure!(status.success(), "the client ends with {status}");
-    Ok(())
+    Some(resources)
 }
 
-/// Counts the regions; an error when a key belongs to none of them or to two.
-fn regions(cluster: &ProcessCluster) -> Result<usize> {
-    let listed = cluster.ctl(&["--json", "region", "list", "--limit", "1000000"])?;
-    let regions = servers::objects(&listed)?;
-    // A bound that is no text has another name.
-    let bound = |region: &Value, name: &str| {
-        let text = region.get(name).or_else(|| region.get(format!("{name}_hex")));
-        text.and_then(Value::as_str).map(str::to_owned)
-    };
-    let is_joined = |pair: &[Value]| {
-        let end = bound(&pair[0], "end").filter(|end| !end.is_empty());
-        end.is_some() && end == bound(&pair[1], "start")
-    };
-    ensure!(regions.windows(2).all(is_joined), "there is a gap or an overlap:\n{listed}");
-    let ends = regions.first().zip(regions.last());
-    let (first, last) = ends.context("there is no region")?;
-    ensure!(first["start"] == "" && last["end"] == "", "some keys have no region:\n{listed}");
-    Ok(regions.len())
+/// Returns the peaks of the third and the last quarter.
+fn peaks(points: &[(f64, f64)]) -> [f64; 2] {
+    let second_half = &points[points.len() / 2..];
+    let (third, last) = second_half.split_at(second_half.len() / 2);
+    [third, last].map(|quarter| quarter.iter().map(|point| point.1).fold(0.0, f64::max))
 }
 
-/// The exit status of a command.
-fn ctl(cluster: &ProcessCluster, arguments: &[&str]) -> Result<Option<i32>> {
-    let mut command = cluster.ctl_command(arguments);
-    Ok(command.stdout(Stdio::null()).stderr(Stdio::null()).status()?.code())
+fn is_level([third, last]: [f64; 2]) -> bool {
+    last <= third + (third * RISE_MAX.0).max(RISE_MAX.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leak_is_told_from_a_warm_up_and_from_a_sawtooth() {
+        let verdict = |amount: fn(f64) -> f64| {
+            is_level(peaks(&Vec::from_iter((0..60).map(f64::from).map(|at| (at, amount(at))))))
+        };
+        assert!(verdict(|minute| 10.0 * minute.min(25.0)));
+        assert!(verdict(|minute| 100.0 + 20.0 * (minute % 7.0)));
+        assert!(!verdict(|minute| 50.0 + minute));
+    }
 }

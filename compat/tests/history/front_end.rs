@@ -1,4 +1,4 @@
-//! Execution of plans by the official Go client, in the program `go/history`.
+//! Execution of plans by a client in another process, such as `go/history`.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -10,14 +10,11 @@ use serde_json::{Value, json};
 use crate::TIMEOUT;
 use crate::model::{Lists, Outcome, Plan, decode_list};
 
-pub struct GoClient(Process);
+pub struct FrontEnd(Process);
 
-impl GoClient {
-    pub fn connect(scheduler: String) -> Self {
-        let program = std::env::var_os("KIVA_GO_HISTORY").expect("compat/run names the program");
-        let process =
-            Process::start(Command::new(program).arg(scheduler), READY, START_TIMEOUT, None);
-        Self(process.expect("the Go client connects"))
+impl FrontEnd {
+    pub fn start(command: &mut Command) -> Self {
+        Self(Process::start(command, READY, START_TIMEOUT, None).expect("the client connects"))
     }
 
     pub fn execute(&self, plan: &Plan) -> (Lists, Outcome) {
@@ -30,7 +27,7 @@ impl GoClient {
             "Writes": plan.writes,
             "Checked": plan.checked,
         });
-        let reply = self.call(&request).expect("the Go client answers");
+        let reply = self.call(&request).expect("the client answers");
         let text = |value: &Value| value.as_str().expect("a string").to_owned();
         let outcome = match &*text(&reply["Outcome"]) {
             "committed" => Outcome::Committed,
@@ -45,7 +42,7 @@ impl GoClient {
     fn call(&self, request: &Value) -> anyhow::Result<Value> {
         let mut stream = TcpStream::connect(&self.0.address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(request.to_string().as_bytes())?;
+        stream.write_all(format!("{request}\n").as_bytes())?;
         Ok(serde_json::from_str(&std::io::read_to_string(stream)?)?)
     }
 }

@@ -1,0 +1,135 @@
+//! Faults and maintenance. Each function returns when the fault has ended.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kiva_launcher::LaunchedNode::{self, Member, Store};
+use kiva_launcher::Signal;
+use rand::seq::IteratorRandom;
+use rand::{Rng, thread_rng};
+
+use crate::backups::LogBackup;
+use crate::network::{self, Link};
+use crate::retry;
+use crate::zones::{LASTING_ZONE, ZONES, Zones};
+
+pub struct Fault {
+    pub name: &'static str,
+    pub inject: fn(&mut Zones, &mut LogBackup) -> Result<()>,
+}
+
+pub const FAULTS: [Fault; 10] = [
+    Fault { name: "killed store", inject: |zones, _| kill(zones, &[Store(mortal_zone())]) },
+    Fault { name: "zone cut from the others", inject: |_, _| cut(&[Link::Stores]) },
+    Fault { name: "flipped bits", inject: |zones, _| flip_bits(zones) },
+    Fault { name: "killed zone", inject: |zones, _| kill(zones, &nodes_of(mortal_zone())) },
+    Fault { name: "lost replies", inject: |_, _| cut(&[Link::Clients]) },
+    Fault { name: "drain and restart", inject: |zones, _| drain(zones, mortal_zone()) },
+    Fault { name: "isolated zone", inject: |_, _| cut(&[Link::Stores, Link::Clients]) },
+    Fault { name: "killed log backup", inject: |zones, log| log.kill_and_resume(zones) },
+    Fault { name: "paused zone", inject: |zones, _| freeze(zones) },
+    Fault {
+        name: "killed majority",
+        inject: |zones, _| kill(zones, &[1, 2].map(nodes_of).concat()),
+    },
+];
+
+/// Follows docs/upgrade.md.
+pub fn upgrade(zones: &mut Zones) -> Result<()> {
+    zones.cluster.binary = zones.new_binary.clone();
+    let mut members = zones.ctl_objects("member list")?;
+    members.sort_by_key(|member| member["role"] == "leader");
+    for member in members {
+        zones.restart(Member(member["name"].as_str().context("no name")?.parse()?))?;
+    }
+    for zone in ZONES {
+        drain(zones, zone)?;
+    }
+    zones.ctl("upgrade finish").map(drop)
+}
+
+fn drain(zones: &mut Zones, zone: usize) -> Result<()> {
+    zones.ctl(&format!("store drain {}:20160", network::host(zone)))?;
+    zones.restart(Store(zone))
+}
+
+fn kill(zones: &mut Zones, nodes: &[LaunchedNode]) -> Result<()> {
+    for node in nodes {
+        zones.cluster.kill(*node)?;
+    }
+    let_it_last();
+    zones.start_nodes(nodes)
+}
+
+fn cut(links: &[Link]) -> Result<()> {
+    let zone = any_zone();
+    for link in links {
+        network::cut(zone, *link);
+    }
+    let_it_last();
+    for link in links {
+        network::heal(zone, *link);
+    }
+    Ok(())
+}
+
+fn freeze(zones: &Zones) -> Result<()> {
+    let processes = nodes_of(any_zone()).map(|node| zones.cluster.process(node));
+    for process in processes {
+        process.send(Signal::STOP);
+    }
+    let_it_last();
+    for process in processes {
+        process.send(Signal::CONT);
+    }
+    Ok(())
+}
+
+/// Damages the largest file of a store, and waits until the store has repaired its replicas.
+fn flip_bits(zones: &Zones) -> Result<()> {
+    let store = Store(any_zone());
+    let repairs = || zones.cluster.log(store).matches("this replica is whole again").count();
+    let before = repairs();
+    let has_repaired = || {
+        let tables = fs::read_dir(zones.cluster.data_dir(store).join("data/tree/tables"))?;
+        let sizes = tables.flatten().filter_map(|it| Some((it.metadata().ok()?.len(), it.path())));
+        let (size, path) = sizes.max().context("there is no table")?;
+        let file = File::options().read(true).write(true).open(&path)?;
+        // Several, because nobody reads the values in a file that have been replaced.
+        for _ in 0..16 {
+            let offset = thread_rng().gen_range(0..size);
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, offset)?;
+            file.write_all_at(&[byte[0] ^ 1], offset)?;
+        }
+        // Until the file is gone, another flip could hit the last good copy of a key.
+        retry(|| {
+            ensure!(!path.exists(), "the damaged file {} stays", path.display());
+            Ok(())
+        })?;
+        ensure!(repairs() > before, "the file was replaced before its damage was found");
+        Ok(())
+    };
+    retry(has_repaired)
+}
+
+/// Waits for less than an election, or for more than the lifetime of a lock, or in between.
+fn let_it_last() {
+    thread::sleep(Duration::from_millis(thread_rng().gen_range(200..10_000)));
+}
+
+fn nodes_of(zone: usize) -> [LaunchedNode; 2] {
+    [Member(zone), Store(zone)]
+}
+
+fn any_zone() -> usize {
+    thread_rng().gen_range(0..ZONES.len())
+}
+
+fn mortal_zone() -> usize {
+    let others = ZONES.into_iter().filter(|zone| *zone != LASTING_ZONE);
+    others.choose(&mut thread_rng()).expect("there are three zones")
+}
