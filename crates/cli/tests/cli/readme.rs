@@ -7,12 +7,15 @@ use std::process::Command;
 
 use crate::process::Server;
 
-/// Word list used by the README, and its number of lines. It is generated, because not every
-/// machine has one.
-const WORDS: (&str, usize) = ("/usr/share/dict/words", 104_334);
+/// Shell functions that run the tested binary, and direct the tools to the test cluster.
+const TOOLS: &str = r#"
+kiva() { shift; "$KIVA" ctl --schedulers "$SCHEDULERS" "$@"; }
+curl() { command curl --silent --noproxy '*' --connect-to "::$SCHEDULERS" "$@"; }
+etcdctl() { command etcdctl --endpoints "$SCHEDULERS" "$@"; }
+"#;
 
-/// Shell function `kiva`, which runs the tested binary on the test cluster.
-const KIVA: &str = r#"kiva() { shift; "$KIVA" ctl --schedulers "$SCHEDULERS" "$@"; }"#;
+/// Exit status of a shell that has not found a program.
+const NOT_FOUND: Option<i32> = Some(127);
 
 /// Command with its expected output.
 type Step = (String, String);
@@ -33,24 +36,21 @@ fn steps(readme: &str) -> Vec<Step> {
     steps
 }
 
+/// Returns the parts of a text between quotes, except for timestamps, which differ in each run.
+fn without_timestamps(text: &str) -> Vec<&str> {
+    let is_timestamp = |part: &&str| part.parse().is_ok_and(|number: u64| number > 1 << 56);
+    text.trim_end().split('"').filter(|part| !is_timestamp(part)).collect()
+}
+
 #[test]
 fn the_readme_can_be_followed_from_top_to_bottom() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
     let steps = steps(&fs::read_to_string(readme).expect("the value is readable"));
-    // Other commands do not run the binary, or build another workspace.
-    let steps = steps.iter().filter(|(command, _)| command.contains("kiva ctl"));
     let server = Server::playground(&["--stores", "1"]);
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let words = directory.path().join("words");
-    let lines: String = (0..WORDS.1).fold(String::new(), |mut lines, number| {
-        writeln!(lines, "word {number}").expect("a string takes it");
-        lines
-    });
-    fs::write(&words, lines).expect("the file is writable");
     let mut compared = 0;
     for (command, expected) in steps {
-        let command = command.replace(WORDS.0, words.to_str().expect("UTF-8"));
-        let script = format!("{KIVA}\n{{ {command}\n}} 2>&1");
+        let script = format!("{TOOLS}{{ {command}\n}} 2>&1");
         let result = Command::new("sh")
             .args(["-c", &script])
             .current_dir(directory.path())
@@ -59,11 +59,12 @@ fn the_readme_can_be_followed_from_top_to_bottom() {
             .output()
             .expect("a shell");
         let output = String::from_utf8(result.stdout).expect("UTF-8 output");
-        // Output with addresses differs on the test cluster.
-        if !expected.contains("127.0.0.1") {
-            assert_eq!(&output, expected, "{command}");
-            compared += 1;
+        if result.status.code() == NOT_FOUND && std::env::var_os("CI").is_none() {
+            continue;
         }
+        assert!(result.status.success(), "{command}: {output}");
+        assert_eq!(without_timestamps(&output), without_timestamps(&expected), "{command}");
+        compared += 1;
     }
     assert!(compared > 5, "the README shows hardly anything");
 }
