@@ -5,8 +5,10 @@
 //! back, and a key without lock or record gets a rollback record that rejects a late prewrite.
 //!
 //! Until its other locks expire, a transaction without lock or record is "not found", because its
-//! prewrite may still come. Not so below a newer rollback record, which refuses that prewrite, and
-//! may have collapsed the transaction's own. TiKV's Go client would ask until the TTL has passed.
+//! prewrite may still come. Below a newer rollback record it is rolled back at once: that record
+//! may have collapsed its own, and TiKV's Go client would ask until the TTL has passed. The record
+//! refuses its prewrite anyway, unless that skips the conflict check on an unlocked primary. Such a
+//! rare transaction is aborted as by an early expiry.
 //!
 //! A live lock may be *pushed*: if its `min_commit_ts` is in use, it is raised above the caller's
 //! timestamp, and the caller may read below the lock without waiting.
