@@ -2,9 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
-use kiva_launcher::{LaunchedNode, Process, ProcessCluster, Signal, output};
+use anyhow::{Context, Result, ensure};
+use kiva_launcher::{LaunchedNode, Process, ProcessCluster, output};
 
+use crate::terminate;
 use crate::zones::{Zones, schedulers};
 
 const EXPORT: &str = "export - --txn --format jsonl";
@@ -26,10 +27,8 @@ impl LogBackup {
     }
 
     /// Ends the log, and returns a summary. The clients must have stopped.
-    pub fn restore_and_compare(mut self, zones: &Zones) -> Result<String> {
-        self.0.send(Signal::TERM);
-        let status = self.0.wait()?;
-        ensure!(status.success(), "the log backup ends with {status}");
+    pub fn restore_and_compare(self, zones: &Zones) -> Result<String> {
+        terminate(self.0).context("the log backup")?;
         compare_transactional_keys(zones, &restore(zones, "logged")?)
     }
 

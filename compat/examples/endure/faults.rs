@@ -1,4 +1,4 @@
-//! Faults and maintenance. Each function returns when the fault has ended.
+//! Faults and maintenance. Most end within their round.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -16,25 +16,36 @@ use crate::network::{self, Link};
 use crate::retry;
 use crate::zones::{LASTING_ZONE, ZONES, Zones};
 
+type Injection = fn(&mut Zones, &mut LogBackup) -> Result<()>;
+
 pub struct Fault {
     pub name: &'static str,
-    pub inject: fn(&mut Zones, &mut LogBackup) -> Result<()>,
+    pub inject: Injection,
+    /// True if the next round ends it, so that all workers have to commit during the fault.
+    pub lasts: bool,
 }
 
-pub const FAULTS: [Fault; 10] = [
-    Fault { name: "killed store", inject: |zones, _| kill(zones, &[Store(mortal_zone())]) },
-    Fault { name: "zone cut from the others", inject: |_, _| cut(&[Link::Stores]) },
-    Fault { name: "flipped bits", inject: |zones, _| flip_bits(zones) },
-    Fault { name: "killed zone", inject: |zones, _| kill(zones, &nodes_of(mortal_zone())) },
-    Fault { name: "lost replies", inject: |_, _| cut(&[Link::Clients]) },
-    Fault { name: "drain and restart", inject: |zones, _| drain(zones, mortal_zone()) },
-    Fault { name: "isolated zone", inject: |_, _| cut(&[Link::Stores, Link::Clients]) },
-    Fault { name: "killed log backup", inject: |zones, log| log.kill_and_resume(zones) },
-    Fault { name: "paused zone", inject: |zones, _| freeze(zones) },
-    Fault {
-        name: "killed majority",
-        inject: |zones, _| kill(zones, &[1, 2].map(nodes_of).concat()),
-    },
+const fn passing(name: &'static str, inject: Injection) -> Fault {
+    Fault { name, inject, lasts: false }
+}
+
+const fn lasting(name: &'static str, inject: Injection) -> Fault {
+    Fault { name, inject, lasts: true }
+}
+
+pub const FAULTS: [Fault; 12] = [
+    passing("killed store", |zones, _| crash(zones, &[Store(mortal_zone())])),
+    passing("zone cut from the others", |_, _| cut(Link::Stores)),
+    passing("flipped bits", |zones, _| flip_bits(zones)),
+    lasting("killed zone", |zones, _| kill(zones, &nodes_of(1))),
+    passing("its restart", |zones, _| zones.start_nodes(&nodes_of(1))),
+    passing("lost replies", |_, _| cut(Link::Clients)),
+    passing("drain and restart", |zones, _| drain(zones, mortal_zone())),
+    passing("killed log backup", |zones, log| log.kill_and_resume(zones)),
+    passing("paused zone", |zones, _| freeze(zones)),
+    passing("killed majority", |zones, _| crash(zones, &[1, 2].map(nodes_of).concat())),
+    lasting("isolated zone", |_, _| change_all_links(network::cut)),
+    passing("its return", |_, _| change_all_links(network::heal)),
 ];
 
 /// Follows docs/upgrade.md.
@@ -57,21 +68,27 @@ fn drain(zones: &mut Zones, zone: usize) -> Result<()> {
 }
 
 fn kill(zones: &mut Zones, nodes: &[LaunchedNode]) -> Result<()> {
-    for node in nodes {
-        zones.cluster.kill(*node)?;
-    }
+    nodes.iter().try_for_each(|node| zones.cluster.kill(*node))
+}
+
+fn crash(zones: &mut Zones, nodes: &[LaunchedNode]) -> Result<()> {
+    kill(zones, nodes)?;
     let_it_last();
     zones.start_nodes(nodes)
 }
 
-fn cut(links: &[Link]) -> Result<()> {
+fn cut(link: Link) -> Result<()> {
     let zone = any_zone();
-    for link in links {
-        network::cut(zone, *link);
-    }
+    network::cut(zone, link);
     let_it_last();
-    for link in links {
-        network::heal(zone, *link);
+    network::heal(zone, link);
+    Ok(())
+}
+
+/// Cuts off or heals the zone that has most leaders after the others have been killed.
+fn change_all_links(change: fn(usize, Link)) -> Result<()> {
+    for link in [Link::Stores, Link::Clients] {
+        change(LASTING_ZONE, link);
     }
     Ok(())
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kiva_launcher::LaunchedNode::{self, Member, Playground, Store};
-use kiva_launcher::{ProcessCluster, Signal, output};
+use kiva_launcher::{ProcessCluster, output};
 use serde_json::Value;
 
-use crate::{network, retry};
+use crate::{network, retry, terminate};
 
 pub const ZONES: [usize; network::STORES] = [0, 1, 2];
 
@@ -85,19 +85,31 @@ impl Zones {
         self.cluster.start_together(commands)
     }
 
-    /// Stops a node as a service manager does, starts it, and waits until another one may stop.
+    /// Restarts a node, and waits until another one may stop.
     pub fn restart(&mut self, node: LaunchedNode) -> Result<()> {
-        let mut process = self.cluster.take(node)?;
-        process.send(Signal::TERM);
-        let status = process.wait()?;
-        ensure!(status.success(), "{node:?} stops with {status}");
+        terminate(self.cluster.take(node)?).with_context(|| format!("{node:?}"))?;
         self.start_nodes(&[node])?;
         self.wait_until_whole()
     }
 
     pub fn wait_until_whole(&mut self) -> Result<()> {
         self.cluster.check()?;
+        for node in all_nodes() {
+            // Nodes repair a divergent replica by themselves, which would hide it.
+            let log = self.cluster.log(node).to_ascii_lowercase();
+            ensure!(!log.contains("replicas differ"), "{node:?} has found a divergent replica");
+        }
         retry(|| self.ctl("upgrade check")).map(drop)
+    }
+
+    pub fn compare_replicas(&self) -> Result<()> {
+        let check = retry(|| {
+            let check = self.admin("ctl", "region check").output()?;
+            ensure!(check.status.code() != Some(3), "some replicas do not answer: {check:?}");
+            Ok(check)
+        })?;
+        ensure!(check.status.success(), "{check:?}");
+        Ok(())
     }
 
     /// Returns a command that finds the certificate of this name in its environment.
