@@ -6,13 +6,14 @@ use super::repo::Repo;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Files, and the text before each version in them.
-const PLACES: [(&str, &str); 7] = [
+const PLACES: [(&str, &str); 8] = [
     ("clients/python/pyproject.toml", "\nversion = \""),
     ("clients/typescript/package.json", "\"version\": \""),
     ("clients/typescript/README.md", "kiva-client-"),
     ("packaging/helm/kiva/Chart.yaml", "\nversion: "),
     ("packaging/helm/kiva/Chart.yaml", "\nappVersion: "),
     ("docs/install.md", "./kiva_"),
+    ("docs/install.md", "-xzf kiva-"),
     ("CHANGELOG.md", "\n### "),
 ];
 
