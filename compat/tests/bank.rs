@@ -308,6 +308,28 @@ async fn connect(cluster: &ProcessCluster) -> TransactionClient {
         .expect("it connects")
 }
 
+/// The client's `put` locks the key again, which would hide the loss of the first lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_between_a_locking_read_and_its_write_loses_no_update() {
+    let mut cluster = ProcessCluster::from_env().expect("a binary");
+    cluster.start(Member(0)).expect("the scheduler starts");
+    cluster.start_store(0).expect("a store starts");
+    let client = connect(&cluster).await;
+    cluster.ctl(&["txn", "put", "balance", "1"]).expect("it commits");
+    let mut reader = client.begin_with_options(options(1)).await.expect("it begins");
+    reader.get_for_update("balance".to_owned()).await.expect("the key is free");
+
+    cluster.kill(Store(0)).expect("the store was running");
+    cluster.start_store(0).expect("the store restarts");
+    cluster.ctl(&["txn", "get", "balance"]).expect("the store serves");
+    let mut rival = client.begin_with_options(options(0)).await.expect("it begins");
+    rival.put("balance".to_owned(), "100").await.expect("it is only buffered");
+    let of_rival = rival.commit().await;
+    let written = reader.put("balance".to_owned(), "2").await;
+    let of_reader = written.and(reader.commit().await);
+    assert!(of_rival.is_ok() != of_reader.is_ok(), "{of_rival:?}, {of_reader:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_total_is_constant_while_stores_fail() {
     let mut cluster = ProcessCluster::from_env().expect("a binary");

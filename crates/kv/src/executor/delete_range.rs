@@ -81,7 +81,8 @@ impl Executor {
             }
             let Some(batch) = next.transpose()?.flatten() else { return Ok(()) };
             timer.enter_stage(CommandStage::Replication);
-            if let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
+            let replicates = self.shared.replicates_locks(ctx, &view, None);
+            if let Some(guard) = self.shared.prepare_proposal(replicates, &view, &batch, latches)? {
                 replica.propose(view.term, batch, guard).await?;
                 *has_applied = true;
             }

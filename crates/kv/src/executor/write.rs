@@ -21,9 +21,9 @@ use kiva_engine::{WriteBatch, without_disk_reads};
 use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError, ProposalOptions};
 use kiva_raftstore::router::{ReadView, Replica};
-use kiva_txn::Outcome;
 use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::limits::PAIR_MEMORY;
+use kiva_txn::{Outcome, PessimisticLock};
 
 use super::calculated_commit::CommitSlot;
 use super::wait::{WriteWaiter, WrittenKeys};
@@ -242,7 +242,10 @@ impl Shared {
         held: (Option<InFlightGuard>, LatchGuard),
     ) -> Result<impl Future<Output = Result<(), ProposalError>> + use<'r, C>, Error> {
         let min_commit_ts = held.0.as_ref().map(InFlightGuard::min_commit_ts);
-        let Some(mut guard) = self.prepare_proposal(ctx, view, &batch, held)? else {
+        let request = command.lock_request();
+        let replicates_locks =
+            self.replicates_locks(ctx, view, request.as_ref().and_then(|it| it.lock));
+        let Some(mut guard) = self.prepare_proposal(replicates_locks, view, &batch, held)? else {
             return Ok(ready(Ok(())).left_future());
         };
         if !flaw::has(TxnFlaw::ImportNotedByCaller)
@@ -251,7 +254,7 @@ impl Shared {
             guard = Box::new((effect, guard));
         }
         // The prewrite of the transaction detects a lost lock, so the reply need not wait for it.
-        let is_pipelined = command.lock_request().is_some() && !self.replicates_locks(ctx, view);
+        let is_pipelined = request.is_some() && !replicates_locks;
         let options = ProposalOptions { min_commit_ts, is_pipelined };
         Ok(replica.propose_with(view.term, batch, guard, options).right_future())
     }
@@ -261,7 +264,7 @@ impl Shared {
     /// in-memory locks.
     pub(super) fn prepare_proposal(
         &self,
-        ctx: &CommandContext,
+        replicates_locks: bool,
         view: &ReadView,
         batch: &WriteBatch,
         held: impl Send + 'static,
@@ -270,7 +273,7 @@ impl Shared {
             return Ok(None);
         }
         self.check_batch(view, batch)?;
-        if !self.replicates_locks(ctx, view) && self.concurrency.apply_in_memory(view, batch)? {
+        if !replicates_locks && self.concurrency.apply_in_memory(view, batch)? {
             return Ok(None);
         }
         self.proposed.fetch_add(1, Ordering::Relaxed);
@@ -278,11 +281,19 @@ impl Shared {
         Ok(Some(Box::new((replacement, held))))
     }
 
-    /// Returns true if a pessimistic lock must survive the crash of its leader. A region with one
-    /// replica has no failover that it could survive.
-    fn replicates_locks(&self, ctx: &CommandContext, view: &ReadView) -> bool {
-        self.replicates_pessimistic_locks
-            || self.replicates_sql_locks && ctx.is_sql && view.region.peers.len() > 1
+    /// Returns true if a pessimistic lock must survive the crash of its leader.
+    pub(super) fn replicates_locks(
+        &self,
+        ctx: &CommandContext,
+        view: &ReadView,
+        lock: Option<&PessimisticLock>,
+    ) -> bool {
+        // That client locks a key again when it writes it. So its prewrite would not notice that
+        // the lock of its read was lost, and overwrite a commit that came in between.
+        let hides_loss = ctx.may_be_rust_client() && lock.is_some_and(|it| it.returns_values);
+        // A region with one replica has no failover that the transaction could survive.
+        let spares_abort = self.replicates_sql_locks && ctx.is_sql && view.region.peers.len() > 1;
+        self.replicates_pessimistic_locks || hides_loss || spares_abort
     }
 
     fn check_batch(&self, view: &ReadView, batch: &WriteBatch) -> Result<(), Error> {

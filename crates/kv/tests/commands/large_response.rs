@@ -13,7 +13,7 @@ use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{BatchGet, BufferBatchGet, Commit, MutationOp, PessimisticLock, Scan, ScanLock};
 
-use crate::requests::{lock_request, prewrite, scan};
+use crate::requests::{locking_read, prewrite, scan};
 
 /// Largest response: ten pairs with a value of a kilobyte, or 82 small ones.
 const LIMIT: usize = 10_500;
@@ -170,7 +170,7 @@ fn reads_of_keys_split_at_encoded_keys() {
 
     let Fixture { store, executor } = Fixture::committed(40);
     let locked = keys(40).into_iter().map(|key| (key, Assertion::None)).collect();
-    let lock = PessimisticLock { keys: locked, ..lock_request("r000", 30) };
+    let lock = PessimisticLock { keys: locked, ..locking_read("r000", 30) };
     let refused = block_on(executor.lock(&store.ctx, lock, WaitPolicy::Fail));
     assert_eq!(starts(&new_regions(refused)), expected_starts());
 }

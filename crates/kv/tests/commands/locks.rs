@@ -8,7 +8,7 @@ use futures_executor::block_on;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
-use kiva_base::{Key, RegionId, Timestamp};
+use kiva_base::{Clock, Key, RegionId, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{Options, WaitPolicy};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
@@ -18,7 +18,7 @@ use kiva_txn::{
     Commit, LockedKey, PessimisticLock, PessimisticRollback, Prewrite, Rollback, ScanLock,
 };
 
-use crate::requests::{self, lock_request};
+use crate::requests::{self, lock_request, locking_read};
 
 fn lock(store: &Store, key: &str, txn: u64, timeout: Duration) -> KeyResult<Vec<LockedKey>> {
     let future = store.executor.lock(&store.ctx, lock_request(key, txn), WaitPolicy::Wait(timeout));
@@ -173,7 +173,7 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
                 // After a conflict the request is repeated at a newer timestamp, as clients do.
                 let (for_update_ts, found) = loop {
                     let for_update_ts = Timestamp(now.load(Ordering::SeqCst));
-                    let command = PessimisticLock { for_update_ts, ..lock_request("n", txn) };
+                    let command = PessimisticLock { for_update_ts, ..locking_read("n", txn) };
                     let future = store.executor.lock(&store.ctx, command, WaitPolicy::DEFAULT);
                     match block_on(future).expect("the store works") {
                         Ok(found) => break (for_update_ts, found),
@@ -200,7 +200,8 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
             });
         }
     });
-    let found = lock(&store, "n", 99, Duration::ZERO).expect("the key is unlocked");
+    let read = store.executor.lock(&store.ctx, locking_read("n", 99), WaitPolicy::Fail);
+    let found = block_on(read).expect("the store works").expect("the key is unlocked");
     assert_eq!(found[0].value.as_deref(), Some(&[19][..]));
 }
 
@@ -240,6 +241,19 @@ fn only_a_replicated_lock_survives_a_crash() {
         lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
         let refused = lock(&store.crash(options), "k", 2, Duration::ZERO);
         assert_eq!(matches!(refused, Err(KeyError::Locked(_))), replicates_pessimistic_locks);
+    }
+}
+
+#[test]
+fn a_locking_read_is_replicated_if_it_may_be_of_the_rust_client() {
+    for has_deadline in [false, true] {
+        let mut store = Store::new();
+        store.ctx.deadline = has_deadline.then(|| store.clock.now() + LOCK_WAIT_MAX);
+        let read = locking_read("k", 1);
+        let locked = block_on(store.executor.lock(&store.ctx, read, WaitPolicy::Fail));
+        locked.expect("the store works").expect("the key is unlocked");
+        let rival = lock(&store.crash(Options::new(7)), "k", 2, Duration::ZERO);
+        assert_eq!(rival.is_ok(), has_deadline);
     }
 }
 

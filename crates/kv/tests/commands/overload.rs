@@ -22,7 +22,7 @@ use kiva_txn::{
     BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
 };
 
-use crate::requests::{lock_request, prewrite, scan};
+use crate::requests::{locking_read, prewrite, scan};
 
 /// Pool that holds its jobs until the test releases them.
 #[derive(Default)]
@@ -243,7 +243,7 @@ fn a_transactional_response_is_complete_or_refused() {
 
     let lock = |count| {
         let keys = vec![(keys[0].clone(), Assertion::None); count];
-        let lock = PessimisticLock { keys, ..lock_request("k00", 30) };
+        let lock = PessimisticLock { keys, ..locking_read("k00", 30) };
         block_on(executor.lock(&store.ctx, lock, WaitPolicy::Fail)).map(|locked| locked.is_ok())
     };
     assert!(is_too_large(lock(11)));

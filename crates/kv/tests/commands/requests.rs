@@ -34,9 +34,13 @@ pub(crate) fn lock_request(key: &str, txn: u64) -> PessimisticLock {
         start_ts: Timestamp(txn),
         ttl_ms: 3_000,
         for_update_ts: Timestamp(1_000),
-        returns_values: true,
         ..PessimisticLock::default()
     }
+}
+
+/// Creates a lock request that returns the value.
+pub(crate) fn locking_read(key: &str, txn: u64) -> PessimisticLock {
+    PessimisticLock { returns_values: true, ..lock_request(key, txn) }
 }
 
 /// Creates a forward scan of the default family.

@@ -80,7 +80,7 @@ fn no_lock_and_no_commit_lies_in_the_future() {
         assert_refused(&store, put_at(ts), ts);
         assert_refused(&store, Prewrite { min_commit_ts: ts, ..put_at(START) }, ts);
         assert_refused(&store, Prewrite { for_update_ts: ts, ..put_at(START) }, ts);
-        let lock = || requests::lock_request("other", START.0);
+        let lock = || requests::locking_read("other", START.0);
         assert_refused(&store, PessimisticLock { start_ts: ts, ..lock() }, ts);
         assert_refused(&store, PessimisticLock { for_update_ts: ts, ..lock() }, ts);
         assert_refused(&store, PessimisticLock { min_commit_ts: ts, ..lock() }, ts);
@@ -122,7 +122,7 @@ fn a_stored_rollback_from_the_future_does_not_block_its_key() {
         let commit = Commit { keys: keys(), start_ts: START, commit_ts: START.next() };
         assert_eq!(execute(&store, commit), Ok(START.next()));
         assert!(execute(&store, put_at(START.prev())).is_err(), "a commit is still a conflict");
-        let lock = PessimisticLock { for_update_ts: NOW, ..requests::lock_request("k", NOW.0) };
+        let lock = PessimisticLock { for_update_ts: NOW, ..requests::locking_read("k", NOW.0) };
         assert_eq!(execute(&store, lock).expect("no conflict")[0].value, Some("v".into()));
     }
 }
