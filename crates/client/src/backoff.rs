@@ -21,6 +21,7 @@ use crate::limits::{
     ATTEMPT_TIME_MIN, ATTEMPTS_MAX, BACKOFF_MAX, BACKOFF_MIN, BUSY_BACKOFF_MAX, BUSY_BACKOFF_MIN,
     HINTS_MAX, SLOW_ANSWERS_MAX,
 };
+use crate::rpc::CallError;
 
 /// Cause of a retry, which decides the delay before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct Backoff {
     slow_answers: u32,
     /// Cause of the last failure.
     last: Option<RetryCause>,
+    /// Start of the attempt after it.
+    retried: Moment,
 }
 
 impl Backoff {
@@ -66,6 +69,7 @@ impl Backoff {
             hints: 0,
             slow_answers: 0,
             last: None,
+            retried: now,
         }
     }
 
@@ -126,13 +130,22 @@ impl Backoff {
         };
         let without_sleep = self.attempts - self.sleeps;
         if without_sleep >= ATTEMPTS_MAX || now + sleep + ATTEMPT_TIME_MIN >= self.deadline {
-            // A scheduler call that used up the remaining time does not explain why the operation
-            // was retried; the failure before it does.
-            let was_cut_off = now >= self.deadline && matches!(last, RetryCause::Scheduler(_));
+            // A call that the deadline has cut off does not explain why the operation was retried;
+            // the failure before it does. But a store's silence counts if it has lasted.
+            let was_cut_off = now >= self.deadline
+                && match &last {
+                    RetryCause::Scheduler(_) => true,
+                    RetryCause::Call(error) => {
+                        matches!(**error, CallError::Unsent(_) | CallError::Lost(_))
+                            && self.deadline.since(self.retried) < self.timeout / 10
+                    }
+                    _ => false,
+                };
             let last = self.last.take().filter(|_| was_cut_off).unwrap_or(last);
             return Err(GaveUp { attempts: self.attempts, waited: now.since(self.started), last });
         }
         self.last = Some(last);
+        self.retried = now + sleep;
         Ok(sleep)
     }
 
@@ -258,6 +271,20 @@ mod tests {
         let mut backoff = Backoff::new(at(0), Duration::from_millis(100));
         let gave_up = backoff.next_delay(BackoffKind::Soon, at(100), &jitter, unreachable());
         assert_eq!(gave_up.unwrap_err().last, unreachable(), "there was nothing else");
+    }
+
+    #[test]
+    fn a_silent_store_is_the_reported_cause_only_if_it_had_time_to_answer() {
+        let refusal = RetryCause::NoLeader { region: 3 };
+        let silence = RetryCause::Call(CallError::Unsent("timed out".into()).into());
+        for (retried_ms, expected) in [(9_500, &refusal), (5_000, &silence)] {
+            let mut backoff = Backoff::new(at(0), Duration::from_secs(10));
+            let mut fail = |ms, cause: &RetryCause| {
+                backoff.next_delay(BackoffKind::Soon, at(ms), &Jitter::new(1), cause.clone())
+            };
+            assert!(fail(retried_ms, &refusal).is_ok());
+            assert_eq!(fail(10_000, &silence).unwrap_err().last, *expected);
+        }
     }
 
     #[test]
