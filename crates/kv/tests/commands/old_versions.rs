@@ -1,5 +1,6 @@
 //! Scans of the tree skip old versions and deleted keys, and return what they would without that.
 
+use std::fs;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -187,6 +188,40 @@ fn a_scan_of_long_histories_reads_few_blocks() {
     assert_eq!(pairs, Vec::from_iter((0..300).map(newest)));
     let blocks = tree.stats().data_blocks_read - before;
     assert!(blocks < 30, "{blocks} blocks for 300 keys");
+}
+
+/// The heads lie near the end of a table, before its top index.
+#[test]
+fn a_scan_reads_the_data_blocks_if_the_heads_are_damaged() {
+    let (tree, directory) = open_tree(64 << 20);
+    for ts in 2..=41 {
+        tree.write(&versions(0..20, WriteKind::Put, ts, 100)).unwrap();
+    }
+    tree.flush().unwrap();
+    let [path] = tree.client_files().try_into().unwrap();
+    drop(tree);
+    let request = Scan { version: Timestamp(60), limit: 100, ..Scan::default() };
+    let intact = fs::read(&path).unwrap();
+    let pairs_and_blocks = |content: &[u8]| {
+        // Opening verifies a new table, so the damage comes afterwards.
+        fs::write(&path, &intact).unwrap();
+        let tree = TreeEngine::open_stepped(directory.path(), Options::default()).unwrap();
+        fs::write(&path, content).unwrap();
+        let rules = ReadRules::default();
+        let pairs = kiva_txn::scan(&*tree.snapshot(), &request, &KeyRange::ALL, &rules).ok()?;
+        Some((pairs.unwrap(), tree.stats().data_blocks_read))
+    };
+    let (expected, few_blocks) = pairs_and_blocks(&intact).unwrap();
+    let mut has_fallen_back = false;
+    for offset in (intact.len() - 400..intact.len()).step_by(20) {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        if let Some((pairs, blocks)) = pairs_and_blocks(&damaged) {
+            assert_eq!(pairs, expected, "at {offset}");
+            has_fallen_back |= blocks > few_blocks;
+        }
+    }
+    assert!(has_fallen_back);
 }
 
 kiva_testkit::witnesses! {

@@ -11,10 +11,14 @@ use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
 use kiva_base::byte_queue::MEMORY_STALL_MAX;
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
+use kiva_engine::tree::TreeEngine;
+use kiva_engine::{Cf, Engine, EngineSnapshot, Order, WriteBatch};
 use kiva_kv::admission::AdmissionClass;
+use kiva_kv::command::{Command, KeyVisitor, ReadCommand, RegionView};
 use kiva_kv::limits::{LONG_READS_MAX, SHORT_BATCH_MAX};
 use kiva_kv::{
-    ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options, WaitPolicy,
+    ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, KeyMode, Options,
+    WaitPolicy,
 };
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_testkit::stepped::{SLOW_FROM, ThreadedStore as Store};
@@ -90,6 +94,58 @@ fn a_scan_for_a_few_pairs_needs_no_thread_of_the_pool() {
         assert_eq!(raw.map(|pairs| pairs.expect("a read").len()), is_inline.then_some(1));
         let request = Scan { limit, version: Timestamp::MAX, ..Scan::default() };
         assert_eq!(poll(pin!(executor.read(&store.ctx, request))).is_some(), is_inline);
+    }
+}
+
+#[test]
+fn a_scan_for_a_few_pairs_waits_for_the_memory_of_long_reads() {
+    let store = Store::new();
+    store.put("k", "value");
+    let (executor, _pool) = executor_with_manual_pool(&store, Options::new(7));
+    let unread = executor.admission().track(AdmissionClass::LongRead, 1 << 30);
+    let mut read = pin!(executor.read(&store.ctx, scan("", "", 1)));
+    assert!(poll(read.as_mut()).is_none());
+    drop(unread);
+    assert_eq!(poll(read).expect("it needs no thread").expect("a read").len(), 1);
+}
+
+/// Read of the first pair of a tree. The store's own engine counts no steps.
+struct FirstPairOf(Arc<dyn EngineSnapshot>);
+
+impl Command for FirstPairOf {
+    type Reply = bool;
+    const MODE: KeyMode = KeyMode::Raw;
+
+    fn visit_keys(&self, _: KeyVisitor<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl ReadCommand for FirstPairOf {
+    fn read(&self, _: &RegionView<'_>) -> Result<bool, Error> {
+        Ok(self.0.iter(Cf::Default, &KeyRange::ALL, Order::Forward).next()?.is_some())
+    }
+}
+
+#[test]
+fn a_short_read_starts_over_on_the_pool_if_it_steps_over_many_entries() {
+    let store = Store::new();
+    let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
+    for (tombstones, is_inline) in [(100_u32, true), (10_000, false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let tree = TreeEngine::open_stepped(directory.path(), Default::default()).unwrap();
+        let mut batch = WriteBatch::new();
+        for number in 0..tombstones {
+            batch.delete(Cf::Default, &number.to_be_bytes());
+        }
+        batch.put(Cf::Default, b"k", b"value");
+        tree.write(&batch).unwrap();
+
+        let mut read = pin!(executor.read(&store.ctx, FirstPairOf(tree.snapshot())));
+        let inline = poll(read.as_mut());
+        assert_eq!(inline.is_some(), is_inline);
+        pool.release();
+        assert!(inline.unwrap_or_else(|| block_on(read)).unwrap());
     }
 }
 
