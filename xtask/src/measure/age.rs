@@ -87,7 +87,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         "once idle",
         "first read",
         "last/first",
-        "MiB",
+        "peak MiB",
         "restart MiB",
     ]);
     let mut runs = Vec::new();

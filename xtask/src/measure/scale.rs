@@ -25,7 +25,7 @@ use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 
 use super::sample::{cpu_percent, median};
-use super::table::Table;
+use super::table::{self, Table};
 use super::{CommonFlags, Harness, bench};
 use crate::servers::{self, SYNC_US};
 
@@ -170,7 +170,7 @@ fn alone(harness: Harness<'_>, count: usize) -> Result<[String; 6]> {
     let written = started.elapsed();
     let per_region = (after - before) * 1024.0 / count as f64;
     Ok([
-        count.to_string(),
+        table::count(count as f64),
         format!("{after:.0} MiB"),
         format!("{per_region:.1} KiB"),
         format!("{processor:.1} %"),
@@ -210,8 +210,8 @@ fn bereaved(harness: Harness<'_>, count: usize) -> Result<[String; 4]> {
         thread::sleep(Duration::from_millis(20));
     }
     Ok([
-        count.to_string(),
-        all.to_string(),
+        table::count(count as f64),
+        table::count(all as f64),
         seconds(half.unwrap_or_default()),
         seconds(died.elapsed()),
     ])

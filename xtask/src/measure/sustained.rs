@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::bench::{BenchReports, RunningBench, number};
 use super::sample::{mean, runtime, size_on_disk};
-use super::table::Table;
+use super::table::{Table, rate, time};
 use super::{CommonFlags, plot};
 use crate::servers;
 
@@ -132,14 +132,14 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         let case = format!("{:NAME_WIDTH$}", "case");
         let table = Table::start(&[
             &case,
-            "writes/s",
-            "worst s",
-            "max ms",
+            "overwrites",
+            "worst second",
+            "slowest write",
             "errors",
-            "load",
+            "written: load",
             "overwrite",
-            "disk",
-            "MiB",
+            "kept",
+            "peak memory",
         ]);
         let mut curves = Vec::new();
         let mut disk_curves = Vec::new();
@@ -375,14 +375,14 @@ impl SustainedRun {
         let mean = mean(&self.rates);
         [
             name.to_owned(),
-            format!("{mean:.0}"),
+            rate(mean),
             format!("{:.2}", self.rates.iter().copied().fold(mean, f64::min) / mean),
-            format!("{:.0}", self.longest_ms),
+            time(1e3 * self.longest_ms),
             self.errors.to_string(),
             format!("{:.2}", self.load_bytes / data),
             format!("{:.2}", self.overwrite_bytes / writes / (KEY_SIZE + value_size) as f64),
             format!("{:.2}", self.disk_bytes / data),
-            self.memory_mib.map(|mib| format!("{mib:.0}")).unwrap_or_default(),
+            self.memory_mib.map(|mib| format!("{mib:.0} MiB")).unwrap_or_default(),
         ]
     }
 }

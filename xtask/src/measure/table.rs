@@ -35,11 +35,24 @@ impl Table {
 
 /// Formats microseconds.
 pub(super) fn time(us: f64) -> String {
-    if us < 1_000.0 { format!("{us:.0} µs") } else { format!("{:.1} ms", us / 1_000.0) }
+    match us {
+        ..1e3 => format!("{us:.0} µs"),
+        ..1e6 => format!("{:.1} ms", us / 1e3),
+        _ => format!("{:.1} s", us / 1e6),
+    }
 }
 
 pub(super) fn rate(per_second: f64) -> String {
-    format!("{per_second:.0}/s")
+    format!("{}/s", count(per_second))
+}
+
+/// Formats a whole number, with commas between its thousands.
+pub(super) fn count(number: f64) -> String {
+    let mut digits = format!("{number:.0}");
+    for at in (1..=digits.len().saturating_sub(3)).rev().step_by(3) {
+        digits.insert(at, ',');
+    }
+    digits
 }
 
 /// Formats the median CPU time of a system. Each round has the figures of all systems.
@@ -59,8 +72,11 @@ pub(super) fn ratio(rounds: &[Vec<RunFigures>], one: usize, other: usize) -> Str
 pub(super) fn spread(ratios: impl Iterator<Item = f64>) -> String {
     let mut ratios: Vec<_> = ratios.collect();
     ratios.sort_by(f64::total_cmp);
-    let last = ratios.len() - 1;
-    format!("{:.2} ({:.2} to {:.2})", ratios[ratios.len() / 2], ratios[0], ratios[last])
+    let median = format!("{:.2}", ratios[ratios.len() / 2]);
+    match ratios[..] {
+        [lowest, .., highest] => format!("{median} ({lowest:.2} to {highest:.2})"),
+        _ => median,
+    }
 }
 
 #[cfg(test)]
@@ -78,7 +94,18 @@ mod tests {
     }
 
     #[test]
-    fn times_from_a_millisecond_have_that_unit() {
-        assert_eq!((time(999.0).as_str(), time(1_500.0).as_str()), ("999 µs", "1.5 ms"));
+    fn times_have_the_largest_unit_that_they_reach() {
+        assert_eq!([999.0, 1_500.0, 3.3e6].map(time), ["999 µs", "1.5 ms", "3.3 s"]);
+    }
+
+    #[test]
+    fn rates_have_commas_between_their_thousands() {
+        assert_eq!([999.4, 999.5, 1_234_567.0].map(rate), ["999/s", "1,000/s", "1,234,567/s"]);
+    }
+
+    #[test]
+    fn a_single_ratio_has_no_range() {
+        assert_eq!(spread([2.0, 0.5, 1.0].into_iter()), "1.00 (0.50 to 2.00)");
+        assert_eq!(spread([2.0].into_iter()), "2.00");
     }
 }

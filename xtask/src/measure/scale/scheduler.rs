@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::super::Harness;
 use super::super::bench::number;
 use super::super::sample::cpu_us;
-use super::super::table::Table;
+use super::super::table::{self, Table};
 use super::seconds;
 
 /// Measured time: each region sends one heartbeat.
@@ -75,7 +75,7 @@ fn row(harness: Harness<'_>, per_zone: usize) -> Result<[String; 9]> {
     let wait = |name| number(&report, name).map(|us| format!("{:.2} ms", us / 1e3));
     Ok([
         (per_zone * 3).to_string(),
-        regions.to_string(),
+        table::count(regions as f64),
         format!("{percent:.1} %"),
         format!("{memory:.0} MiB"),
         wait("p50_us")?,
