@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-use self::measure::{age, backup, endure, figures, fill, flood, scale, sustained};
+use self::measure::{age, backup, endure, figures, fill, flood, performance, scale, sustained};
 
 /// Tasks of the repository
 #[derive(Parser)]
@@ -39,6 +39,8 @@ enum Task {
     Compat,
     /// Build the Debian package, the archive and their checksums
     Package(package::Plan),
+    /// Run the commands of docs/performance.md, and write their tables into it (Linux)
+    Performance(performance::Plan),
     /// Time Kiva beside a bare echo, etcd or another version
     Figures(figures::Plan),
     /// Count system calls, syncs, messages, instructions and allocations against their limits
@@ -79,6 +81,7 @@ impl Task {
             Self::Licenses => licenses::run(root),
             Self::Compat => compat::run(root),
             Self::Package(plan) => package::run(root, &plan),
+            Self::Performance(plan) => performance::run(root, &plan),
             Self::Figures(plan) => figures::run(root, &plan),
             Self::Counts(plan) => counts::run(root, &plan),
             Self::Scale(plan) => scale::run(root, &plan),

@@ -16,6 +16,7 @@ pub(crate) mod endure;
 pub(crate) mod figures;
 pub(crate) mod fill;
 pub(crate) mod flood;
+pub(crate) mod performance;
 mod plot;
 mod sample;
 pub(crate) mod scale;

@@ -1,4 +1,4 @@
-//! The tables of docs/performance.md: figures of this machine, all systems in one run.
+//! Rates and latencies on this machine, with all compared systems in one run.
 //!
 //! Each round times every row on every system, in rotating order, so that other load on the machine
 //! hits all of them. A ratio is taken within a round, and a table has medians.
