@@ -5,7 +5,7 @@ import { bytes, type Codec, type Value } from "./codec.js";
 import { InvalidError } from "./errors.js";
 import { type WatchEvent, type WatchOptions, watch } from "./feed.js";
 import { decode, type Key, toKey } from "./keys.js";
-import { checkOptions, checkType, type OptionTypes } from "./options.js";
+import { checkNoMoreOptions, checkOptions, checkType, type OptionTypes } from "./options.js";
 import { Run, type RunOptions } from "./run.js";
 import { type ServerOptions, Servers } from "./servers.js";
 import { type ReadAnswer, State } from "./state.js";
@@ -65,8 +65,8 @@ export class Client<V = Buffer> {
   }
 
   /** Yields the pairs of a range at one moment. */
-  scan(options: ScanOptions<Key> = {}): AsyncGenerator<Pair<V>, void> {
-    return this.snapshot().scan(options);
+  scan(options: ScanOptions<Key> = {}, ...none: []): AsyncGenerator<Pair<V>, void> {
+    return this.snapshot().scan(options, ...none);
   }
 
   /** Sets a key, in a transaction of its own. */
@@ -125,7 +125,8 @@ export class Client<V = Buffer> {
   }
 
   /** Yields each commit in a range once, in commit order, even if servers fail. */
-  watch(options: WatchOptions<Key> = {}): AsyncGenerator<WatchEvent<V>, void> {
+  watch(options: WatchOptions<Key> = {}, ...none: []): AsyncGenerator<WatchEvent<V>, void> {
+    checkNoMoreOptions("watch", none);
     return watch(this.#servers, this.#codec, options);
   }
 

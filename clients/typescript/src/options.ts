@@ -25,6 +25,13 @@ export function checkOptions<T>(call: string, options: T, types: OptionTypes<T>)
   }
 }
 
+/** Refuses options in a second object, as Deno KV takes them. An index, as from `map`, may pass. */
+export function checkNoMoreOptions(call: string, [more]: readonly unknown[]): void {
+  if (more && typeof more === "object") {
+    throw new InvalidError(`${call} takes its range and its options in one object`);
+  }
+}
+
 export function checkType(name: string, value: unknown, type: string): void {
   // JSON keeps a saved timestamp as its digits. A number would be rounded.
   if (type === "bigint" && typeof value === "string" && /^\d+$/.test(value)) return;

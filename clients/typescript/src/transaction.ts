@@ -17,7 +17,7 @@ import {
   toBuffer,
   toBytes,
 } from "./keys.js";
-import { checkOptions, type OptionTypes, typeName } from "./options.js";
+import { checkNoMoreOptions, checkOptions, type OptionTypes, typeName } from "./options.js";
 import type { Atomic, Mutation, State } from "./state.js";
 
 /**
@@ -74,8 +74,9 @@ export class Snapshot<V = Buffer> {
   }
 
   /** Yields the pairs of a range, merged with the writes from before this call. */
-  scan(options: ScanOptions<Key> = {}): AsyncGenerator<Pair<V>, void> {
+  scan(options: ScanOptions<Key> = {}, ...none: []): AsyncGenerator<Pair<V>, void> {
     this.state.checkOpen();
+    checkNoMoreOptions("scan", none);
     checkOptions("scan", options, SCAN_OPTIONS);
     const range = boundsOf(options);
     const { reverse = false, limit = Infinity } = options;
