@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from numbers import Number
 from typing import Any
 from unittest import mock
 
@@ -19,6 +20,11 @@ from kiva_client import (
     TooLargeError,
     Transaction,
 )
+
+
+@Number.register
+class Scalar(bytearray):
+    """A number that also shows its memory, like those of NumPy."""
 
 
 class Transactions(Case):
@@ -184,9 +190,9 @@ class Transactions(Case):
 
     def test_wrong_types_are_refused_before_any_request(self) -> None:
         mistakes: list[tuple[Callable[[Any], object], list[object]]] = [
-            (self.client.get, [7, None, ["a"], ("a", ["b"])]),
+            (self.client.get, [7, None, ["a"], ("a", ["b"]), Scalar(8)]),
             (self.client.get_many, ["ab", b"ab"]),
-            (lambda it: self.client.put("a", it), [1.5, None, {}, ("a",)]),
+            (lambda it: self.client.put("a", it), [1.5, None, {}, ("a",), Scalar(8)]),
             (lambda it: self.connect(ADDRESSES, codec=JSON).put("a", it), [None, b"", {1}]),
             (lambda it: self.client.add("a", it), ["1", 0.5]),
             (lambda it: self.client.scan(**it), [{"reverse": "no"}, {"limit": 1.5}, {"gte": "a"}]),

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic
 
+from ._keys import copy_buffer
+
 if TYPE_CHECKING:
     # Type checkers bring this module. The standard library has defaults only from Python 3.13 on.
     from typing_extensions import TypeVar
@@ -32,7 +34,7 @@ def _encode_bytes(value: bytes | str | int) -> bytes:
     if isinstance(value, int):
         return b"%d" % value
     try:
-        return bytes(memoryview(value))
+        return copy_buffer(value)
     except TypeError:
         message = f"a value is bytes, str or int, not {type(value).__name__}"
         raise TypeError(f"{message}: for others, give the client codec=JSON") from None

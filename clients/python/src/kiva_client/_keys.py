@@ -1,7 +1,8 @@
 """Keys and ranges, and their form in requests."""
 
 from binascii import b2a_base64
-from typing import NamedTuple, TypeAlias
+from numbers import Number
+from typing import Any, NamedTuple, TypeAlias
 
 from ._errors import InvalidError
 from .tuples import Element, Subspace, pack
@@ -19,11 +20,18 @@ def to_key(key: Key) -> bytes:
     if isinstance(key, Subspace):
         return key.key
     try:
-        # NB: `bytes(7)` would be seven zeros.
-        return bytes(memoryview(key))
+        return copy_buffer(key)
     except TypeError:
         kind = type(key).__name__
         raise TypeError(f"a key is str, bytes, a tuple or a Subspace, not {kind}") from None
+
+
+def copy_buffer(data: Any) -> bytes:
+    """Returns the bytes of a buffer. Raises `TypeError` for anything else."""
+    # NumPy's numbers are buffers too, and `bytes(7)` would be seven zeros.
+    if isinstance(data, Number):
+        raise TypeError("a number is no buffer")
+    return bytes(memoryview(data))
 
 
 def encode(data: bytes) -> str:
