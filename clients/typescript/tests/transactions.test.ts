@@ -197,6 +197,16 @@ test("the timeout of a run counts the time in its body", async (t) => {
   assert.equal(await stored("a"), "rival");
 });
 
+test("a scan is named for the reservation under any isolation", async (t) => {
+  const { client, prefix, proxy } = await setUp(t);
+  await client.run(async (txn) => {
+    await collect(txn.scan({ prefix, limit: 1 }));
+    txn.put(`${prefix}a`, "own");
+  });
+  const commit = proxy.fields.at(-1) as { reads: unknown[]; scanned?: unknown[] };
+  assert.deepEqual([commit.reads, commit.scanned?.length], [[], 1]);
+});
+
 test("rivals lose no update", async (t) => {
   const { rival, prefix, stored } = await setUp(t);
   const increment = async (txn: Transaction) => txn.put(prefix, (await txn.getBigInt(prefix)) + 1n);
