@@ -48,7 +48,8 @@ export class Client<V = Buffer> {
   }
 
   /** Returns the current value of a key; undefined if it is absent. */
-  async get(key: Key): Promise<V | undefined> {
+  async get(key: Key, ...none: []): Promise<V | undefined> {
+    checkNoMoreOptions("get", none);
     const request = this.#servers.request("get", { keys: [toKey(key).toString("base64")] });
     const pair = (await this.#servers.call<ReadAnswer>(request)).pairs[0];
     return pair && this.#codec.decode(decode(pair.value));
@@ -75,13 +76,13 @@ export class Client<V = Buffer> {
   }
 
   /** Removes a key, in a transaction of its own. */
-  delete(key: Key): Promise<void> {
-    return this.run((txn) => txn.delete(key));
+  delete(key: Key, ...none: []): Promise<void> {
+    return this.run((txn) => txn.delete(key, ...none));
   }
 
   /** Adds to a number exactly once, in a transaction of its own. */
-  add(key: Key, operand: bigint | number): Promise<void> {
-    return this.run((txn) => txn.add(key, operand));
+  add(key: Key, operand: bigint | number, ...none: []): Promise<void> {
+    return this.run((txn) => txn.add(key, operand, ...none));
   }
 
   /**

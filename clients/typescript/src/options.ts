@@ -25,10 +25,10 @@ export function checkOptions<T>(call: string, options: T, types: OptionTypes<T>)
   }
 }
 
-/** Refuses options in a second object, as Deno KV takes them. An index, as from `map`, may pass. */
+/** Refuses a further object of options, as Deno KV takes it. An index, as from `map`, may pass. */
 export function checkNoMoreOptions(call: string, [more]: readonly unknown[]): void {
   if (more && typeof more === "object") {
-    throw new InvalidError(`${call} takes its range and its options in one object`);
+    throw new InvalidError(`${call} takes no further object of options`);
   }
 }
 

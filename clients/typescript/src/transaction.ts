@@ -58,7 +58,8 @@ export class Snapshot<V = Buffer> {
   }
 
   /** Returns the value of a key; undefined if it is absent. */
-  async get(key: Key): Promise<V | undefined> {
+  async get(key: Key, ...none: []): Promise<V | undefined> {
+    checkNoMoreOptions("get", none);
     return (await this.getMany([key]))[0];
   }
 
@@ -157,12 +158,14 @@ export class Transaction<V = Buffer> extends Snapshot<V> {
   }
 
   /** Removes a key, if it exists. */
-  delete(key: Key): void {
+  delete(key: Key, ...none: []): void {
+    checkNoMoreOptions("delete", none);
     this.#write(key, { op: "delete" });
   }
 
   /** Adds to a number without reading it. An absent key counts as 0. */
-  add(key: Key, operand: bigint | number): void {
+  add(key: Key, operand: bigint | number, ...none: []): void {
+    checkNoMoreOptions("add", none);
     this.#write(key, { op: "add", operand: `${checked(operand)}` });
   }
 
