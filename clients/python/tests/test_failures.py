@@ -45,6 +45,9 @@ class Failures(Case):
         with self.assertRaisesRegex(UnavailableError, address):
             self.connect(address, timeout=0.05).run(self.count)
 
+    def test_a_client_may_wait_for_ever(self) -> None:
+        self.assertGreater(self.connect(ADDRESSES, timeout=float("inf")).timestamp(), 0)
+
     def test_a_commit_whose_answer_is_lost_is_settled_and_not_repeated(self) -> None:
         for done, fault in enumerate(["lose answer", "503"], 1):
             self.proxy.calls.clear()

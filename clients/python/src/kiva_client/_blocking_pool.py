@@ -16,6 +16,9 @@ from ._fork import PerProcess
 from ._http import PIECE_SIZE, Response
 from ._lane import Places
 
+# A socket counts its timeout in milliseconds, with 31 bits.
+SOCKET_SECONDS_MAX = (2**31 - 1) // 1000
+
 
 class Pool:
     """Executor of requests, over a bounded number of connections in each process."""
@@ -139,7 +142,7 @@ class _Connection:
         try:
             if silence != self._timeout:
                 self._timeout = silence
-                self._socket.settimeout(silence)
+                self._socket.settimeout(min(silence, SOCKET_SECONDS_MAX))
             for offset in range(0, len(message), PIECE_SIZE):
                 self._socket.sendall(message[offset : offset + PIECE_SIZE])
         except (ConnectionError, ssl.SSLEOFError):
