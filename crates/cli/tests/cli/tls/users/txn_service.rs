@@ -38,6 +38,7 @@ async fn a_caller_has_its_own_rights_and_not_those_of_the_server() {
             || ann.call("get", json!({"keys": ["secret/1"]})).await.0 == 200
         {}
         ann.write(vec![put("inv/1", "a"), put("log/1", "b")]).await;
+        ann.write(vec![json!({"op": "put_commit_ts", "key": "log/at"})]).await;
         assert_eq!(ann.value("pub/1").await, "news");
         let ts = ann.begin().await;
         let reading =
