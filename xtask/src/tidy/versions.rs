@@ -6,12 +6,13 @@ use super::repo::Repo;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Files, and the text before each version in them.
-const PLACES: [(&str, &str); 8] = [
+const PLACES: [(&str, &str); 9] = [
     ("clients/python/pyproject.toml", "\nversion = \""),
     ("clients/typescript/package.json", "\"version\": \""),
     ("clients/typescript/README.md", "kiva-client-"),
     ("packaging/helm/kiva/Chart.yaml", "\nversion: "),
     ("packaging/helm/kiva/Chart.yaml", "\nappVersion: "),
+    ("docs/install.md", "\nkiva "),
     ("docs/install.md", "./kiva_"),
     ("docs/install.md", "-xzf kiva-"),
     ("CHANGELOG.md", "\n### "),
