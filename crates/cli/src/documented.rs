@@ -48,24 +48,26 @@ fn check(place: &str, command: &str, is_mention: bool) {
 fn check_document(path: &Path) -> usize {
     let text = fs::read_to_string(path).expect("a readable document");
     let text = text.replace("\\\n", " ");
-    let mut in_block = false;
+    // Language of the current code block.
+    let mut block = None;
     let mut count = 0;
     for line in text.lines() {
-        if line.trim_start().starts_with("```") {
-            in_block = !in_block;
+        if let Some(language) = line.trim_start().strip_prefix("```") {
+            block = block.xor(Some(language));
             continue;
         }
-        let commands: Vec<&str> = if in_block {
-            vec![line.trim_start_matches("$ ")]
-        } else {
-            line.split('`').skip(1).step_by(2).collect()
+        let commands: Vec<&str> = match block {
+            // Its lines without a prompt are output.
+            Some("console") => line.strip_prefix("$ ").into_iter().collect(),
+            Some(_) => vec![line.trim_start_matches("$ ")],
+            None => line.split('`').skip(1).step_by(2).collect(),
         };
         for command in commands {
             // Without further arguments, cargo runs this program.
             let programs = ["kiva ", "cargo run -- ", "cargo run --release -- "];
             if let Some(rest) = programs.iter().find_map(|it| command.strip_prefix(it)) {
                 let command = format!("kiva {rest}");
-                check(&path.display().to_string(), &command, !in_block);
+                check(&path.display().to_string(), &command, block.is_none());
                 count += 1;
             }
         }
