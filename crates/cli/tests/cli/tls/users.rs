@@ -35,7 +35,16 @@ impl WithUsers {
             "role grant billing read --txn --prefix pub/",
             "auth enable",
         ] {
-            let result = it.ctl("root", &format!("{command} {ctl_flags}"));
+            let terms = || it.cluster.log().matches("became leader of the scheduler").count();
+            let mut before = terms();
+            let mut result = it.ctl("root", &format!("{command} {ctl_flags}"));
+            // The stores confirm a change to the new leader, while the old one waits for them. A
+            // change that changes nothing asks them again.
+            while result.stderr.contains("have not confirmed") && terms() > before {
+                before = terms();
+                let verb = if command == "auth enable" { "enable" } else { "disable" };
+                result = it.ctl("root", &format!("auth {verb}"));
+            }
             assert_eq!((result.code, &result.stderr[..]), (Some(0), ""), "{command}");
         }
         it
