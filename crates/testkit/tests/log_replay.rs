@@ -8,7 +8,7 @@ use kiva_testkit::check::log_replay::{
     ObservedTxn, Step, WriteOp, check,
 };
 
-/// Run on the keys `a` and `b`, in which `a` has become 100 at timestamp 2.
+/// Run on the keys `a` to `c`, in which `a` has become 100 at timestamp 2.
 struct Run {
     log: CommitLog,
     observed: Observations,
@@ -28,7 +28,7 @@ fn locking_read(value: &'static str) -> Step {
 
 impl Run {
     fn new() -> Self {
-        let log = CommitLog::new(["a", "b"].map(Key::from));
+        let log = CommitLog::new(["a", "b", "c"].map(Key::from));
         let mut run = Self { log, observed: Observations::default() };
         run.txn(1, &[("a", put("100"))]);
         run.version("a", 1, 2, "100");
@@ -168,6 +168,25 @@ fn only_serializable_transactions_have_no_write_skew() {
     run.assert_accepted();
     run.observed.txns[2].is_serializable = true;
     run.assert_rejected("has read a");
+}
+
+#[test]
+fn a_serializable_commit_precedes_or_follows_all_others_at_its_timestamp() {
+    let run_with = |reads: &[(&'static str, Step)]| {
+        // The first rival changes `a`, and the second one changes it back.
+        let mut run = Run::with_rival();
+        run.txn(19, &[("a", put("100")), ("b", put("1"))]);
+        run.version("a", 19, 20, "100");
+        run.version("b", 19, 20, "1");
+        run.txn(10, &[reads, &[("c", put("2"))]].concat()).is_serializable = true;
+        run.version("c", 10, 20, "2");
+        run
+    };
+    let follows = ("a", read("100"));
+    let precedes = ("b", Step::Read(None));
+    run_with(std::slice::from_ref(&follows)).assert_accepted();
+    run_with(std::slice::from_ref(&precedes)).assert_accepted();
+    run_with(&[follows, precedes]).assert_rejected("has read a");
 }
 
 #[test]

@@ -200,11 +200,17 @@ impl Replay<'_> {
                 && txn.steps.iter().any(|(it, step, _)| it == key && !matches!(step, Step::Read(_)))
                 && versions.iter().all(|(it, _)| *it != key)
         };
-        for (key, used) in txn.uses().into_iter().filter(|(key, _)| !has_lost_lock(key)) {
-            self.check_commit(txn, key, &used, (commit_ts, last_applied))
-                .map_err(|violation| format!("the commit at {commit_ts} {violation}"))?;
-        }
-        Ok(())
+        let uses = Vec::from_iter(txn.uses().into_iter().filter(|(key, _)| !has_lost_lock(key)));
+        let check_after = |others_ts| {
+            uses.iter().try_for_each(|(key, used)| {
+                self.check_commit(txn, key, used, (commit_ts, last_applied), others_ts)
+            })
+        };
+        // Commits may share a timestamp. One in a single phase precedes the later ones there. One
+        // in two phases follows them all, because it validates its reads at that timestamp.
+        check_after(commit_ts.prev())
+            .or_else(|violation| check_after(commit_ts).map_err(|_| violation))
+            .map_err(|violation| format!("the commit at {commit_ts} {violation}"))
     }
 
     /// Returns true if a lock or a record of the transaction may have been removed. That of the
@@ -296,16 +302,19 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Checks one key of a committed transaction against its value just before the commit.
+    /// Checks one key of a committed transaction against the value that the commits of others up to
+    /// `others_ts` have left.
     fn check_commit(
         &self,
         txn: &ObservedTxn,
         key: &Key,
         used: &KeyUse<'_>,
         (commit_ts, applied): (Timestamp, Event),
+        others_ts: Timestamp,
     ) -> Result<(), String> {
         let log = &self.keys[key];
-        let before = log.value_at(commit_ts.prev(), applied);
+        let is_own = |it: &Version| it.start_ts == txn.start_ts && it.commit_ts == commit_ts;
+        let before = log.value_without(others_ts, applied, is_own);
         let name = key.escaped();
         let is_held = (used.is_written || used.locking == Locking::Locked) && !used.is_mere_check();
         for read in used.relied.iter().filter(|_| is_held || txn.is_serializable) {
