@@ -33,10 +33,11 @@ pub(crate) struct Plan {
 /// Runs the commands of the page and writes it; false if one has failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let read_page = || fs::read_to_string(root.join(PAGE)).context(PAGE);
+    let text = read_page()?;
+    let commands = Page::new(&text).commands()?;
     let binary = plan.common.binary.or_built(root)?;
     let setup = describe_setup(&binary)?;
     let saved = SavedOutputs::open(root, &setup, &binary)?;
-    let commands = Vec::from_iter(Page::new(&read_page()?).commands().map(str::to_owned));
     let mut has_passed = true;
     for (number, command) in (1..).zip(&commands) {
         let is_repeated = plan.again.iter().any(|word| command.contains(word));
@@ -131,11 +132,11 @@ mod tests {
     use crate::Task;
 
     #[test]
-    fn every_command_of_the_page_is_a_task_that_takes_a_binary() {
+    fn every_table_of_the_page_has_a_task_that_takes_a_binary() {
         let text = fs::read_to_string(crate::root().unwrap().join(PAGE)).unwrap();
-        let page = Page::new(&text);
-        assert!(page.commands().count() > 5);
-        for command in page.commands() {
+        let commands = Page::new(&text).commands().unwrap();
+        assert!(commands.len() > 5);
+        for command in commands {
             let words = Vec::from_iter(command.split(' ').chain(["--binary", "kiva"]));
             assert!(Task::from_words(&words).is_ok(), "{command}");
         }

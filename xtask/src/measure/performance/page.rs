@@ -20,9 +20,9 @@ impl<'a> Page<'a> {
     }
 
     /// Returns the words after `cargo xtask` of each command that has tables.
-    pub(super) fn commands(&self) -> impl Iterator<Item = &'a str> {
+    pub(super) fn commands(&self) -> Result<Vec<&'a str>> {
         let with_tables = self.parts().filter(|part| part.iter().any(|it| is_table(it)));
-        with_tables.filter_map(|part| command(part[0]))
+        with_tables.map(|part| command(part[0])).collect()
     }
 
     /// Returns the text with this setup, and with the tables in the output of each command.
@@ -55,9 +55,10 @@ fn is_table(paragraph: &str) -> bool {
     paragraph.starts_with('|')
 }
 
-fn command(paragraph: &str) -> Option<&str> {
-    let line = paragraph.strip_prefix("```sh\ncargo xtask ")?.strip_suffix("\n```")?;
-    Some(line).filter(|line| !line.contains('\n'))
+fn command(block: &str) -> Result<&str> {
+    let line = block.strip_prefix("```sh\ncargo xtask ").and_then(|it| it.strip_suffix("\n```"));
+    line.filter(|line| !line.contains('\n'))
+        .with_context(|| format!("no single command writes the table below {block:?}"))
 }
 
 /// Returns a new table for each one in a part of the page.
@@ -66,8 +67,7 @@ fn tables_for(part: &[&str], output_of: impl Fn(&str) -> Result<String>) -> Resu
     if expected == 0 {
         return Ok(Vec::new());
     }
-    let command = command(part[0])
-        .with_context(|| format!("no single command writes the table below {:?}", part[0]))?;
+    let command = command(part[0])?;
     let tables = tables_in(&output_of(command).with_context(|| format!("`{command}`"))?);
     let found = tables.len();
     ensure!(found == expected, "`{command}` prints {found} tables, and the page has {expected}");
@@ -127,7 +127,7 @@ a title
     #[test]
     fn the_tables_below_a_command_are_replaced_and_the_text_stays() {
         let page = Page::new(PAGE);
-        assert_eq!(Vec::from_iter(page.commands()), ["scale --busy="]);
+        assert_eq!(page.commands().unwrap(), ["scale --busy="]);
         let expected = PAGE
             .replace("an old binary", "a new one")
             .replace("\n|\n", "\n| other |\n|---|\n| 3 |\n")
