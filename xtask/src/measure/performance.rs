@@ -38,10 +38,13 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = plan.common.binary.or_built(root)?;
     let setup = describe_setup(&binary)?;
     let saved = SavedOutputs::open(root, &setup, &binary)?;
+    // First of all, so that a failed or stopped run does not leave them for the next one to take.
+    for command in commands.iter().filter(|it| plan.again.iter().any(|word| it.contains(word))) {
+        saved.forget(command)?;
+    }
     let mut has_passed = true;
     for (number, command) in (1..).zip(&commands) {
-        let is_repeated = plan.again.iter().any(|word| command.contains(word));
-        if saved.path_of(command).exists() && !is_repeated {
+        if saved.path_of(command).exists() {
             continue;
         }
         println!("\n== {number} of {}: cargo xtask {command}", commands.len());
@@ -82,6 +85,14 @@ impl SavedOutputs {
 
     fn path_of(&self, command: &str) -> PathBuf {
         self.folder.join(hash(command))
+    }
+
+    fn forget(&self, command: &str) -> Result<()> {
+        let path = self.path_of(command);
+        if path.exists() {
+            fs::remove_file(path)?;
+        }
+        Ok(())
     }
 }
 
