@@ -25,7 +25,7 @@ enum Comparison {
     Kv,
     /// The same with other sizes of values, skewed keys, and data beyond the memory
     Shapes,
-    /// The same through TiKV's Go client, and the first row behind deleted ones
+    /// TiKV's Go client beside Kiva's, and the first row behind deleted ones
     Go,
     /// Transactions beside PostgreSQL with synchronous standbys
     Postgres,

@@ -53,10 +53,11 @@ pub(super) const SHAPES: &[RowGroup] = &[
 ];
 
 pub(super) const BY_GO: &[RowGroup] = &[
-    ("--workload raw-get", &[("raw get", "")]),
-    ("--workload raw-put", &[("raw put", "")]),
-    ("--workload txn-commit", &[("one-key commit", ""), SHORT, LONG, ("1 client", "--clients 1")]),
-    ("--workload snapshot-scan", &[("snapshot scan", ""), SHORT, LONG]),
+    ("--workload raw-get", &[("raw get", ""), OURS]),
+    ("--workload raw-put", &[("raw put", ""), OURS]),
+    ("--workload txn-commit", &[("one-key commit", ""), SHORT, LONG, OURS]),
+    ("--workload txn-commit --clients 1", &[("one-key commit, 1 client", ""), OURS]),
+    ("--workload snapshot-scan", &[("snapshot scan", ""), SHORT, LONG, OURS]),
     ("--workload queue --clients 1", &[("queue that is scanned from its start", ""), DELETED]),
     ("--workload first-row --clients 1", &[("first row by a scan", ""), DELETED]),
     ("--workload last-row --clients 1", &[("last row by a reverse scan", ""), DELETED]),
@@ -69,6 +70,8 @@ const SKEWED: (&str, &str) = ("skewed keys", "--skewed");
 const LARGE: (&str, &str) =
     ("512 MiB of those, with 128 MiB of memory", "--value-size 1024 --keys 524288");
 const DELETED: (&str, &str) = ("behind 65,000 deleted ones", "--deleted 65000");
+/// Row that `kiva bench` runs, whatever the client of its group.
+const OURS: (&str, &str) = ("by Kiva's client", "");
 const ECHO: &str = "--target echo";
 const COMMIT: (&str, &str) = ("one-key commit", "--workload txn-commit");
 const SERIALIZABLE: (&str, &str) = ("serializable", "--serializable");
@@ -91,7 +94,8 @@ pub(super) fn compare(
             Vec::from_iter(binaries.iter().flat_map(|it| rows.iter().map(move |row| (it, row))));
         let round = |round| {
             in_turn(round, &runs, |(server, (name, flags))| {
-                let harness = Harness { binary: client, ..harness };
+                let binary = if *name == OURS.0 { harness.binary } else { client };
+                let harness = Harness { binary, ..harness };
                 measure(harness, server, plan, config_of(name), &format!("{common} {flags}"))
             })
         };
