@@ -114,7 +114,7 @@ fn describe_setup(binary: &Path) -> Result<String> {
     let processor = field("/proc/cpuinfo", "model name")?;
     let kib: f64 = field("/proc/meminfo", "MemTotal")?.trim_end_matches(" kB").parse()?;
     let gib = kib / f64::from(1 << 20);
-    Ok(format!("`{}`, on {cores} cores of {processor}, with {gib:.0} GiB", version.trim()))
+    Ok(format!("{}, on {cores} cores of {processor}, with {gib:.0} GiB", version.trim()))
 }
 
 /// Runs a task on the binary, and returns its output, which it also prints.
