@@ -42,12 +42,13 @@ const HEALTH: &str = "/grpc.health.v1.Health/";
 /// Header of the response to a forwarded call that has reached a follower, and was not executed.
 const MISDIRECTED: &str = "kiva-misdirected";
 
-/// Calls that a new leader serves before it has loaded the regions: those by which clients find it
-/// and get timestamps, and by which nodes confirm its clock.
-const EARLY_CALLS: [&str; 5] = [
+/// Calls that a new leader serves before it has loaded the regions: those by which clients find it,
+/// learn the API version and get timestamps, and by which nodes confirm its clock.
+const EARLY_CALLS: [&str; 6] = [
     "/pdpb.PD/Tso",
     "/pdpb.PD/GetMembers",
     "/pdpb.PD/GetClusterInfo",
+    "/kivapb.Cluster/GetSettings",
     "/kivapb.Cluster/ReportVersion",
     "/kivapb.Cluster/Enrol",
 ];
@@ -279,5 +280,16 @@ mod tests {
         let proxy = LeaderProxy::new(Dialer::default(), route.subscribe());
         let answer = proxy.serve(Request::post("/").body("call".into()).unwrap()).await;
         assert_eq!(to_bytes(answer.into_body(), 1024).await.unwrap(), "call");
+    }
+
+    #[tokio::test]
+    async fn a_client_connects_and_gets_timestamps_while_the_leader_loads_its_regions() {
+        let any = PortService::from_router(Router::new().fallback(async || "served"));
+        let route = watch::Sender::new(LeaderRoute::Loading(any));
+        for path in ["/pdpb.PD/GetMembers", "/kivapb.Cluster/GetSettings", "/pdpb.PD/Tso"] {
+            let proxy = LeaderProxy::new(Dialer::default(), route.subscribe());
+            let answer = proxy.serve(Request::post(path).body(Body::empty()).unwrap()).await;
+            assert_eq!(to_bytes(answer.into_body(), 1024).await.unwrap(), "served", "{path}");
+        }
     }
 }

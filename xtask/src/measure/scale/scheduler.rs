@@ -69,8 +69,7 @@ fn row(harness: Harness<'_>, per_zone: usize) -> Result<[String; 9]> {
     cluster.kill(Member(0))?;
     let started = Instant::now();
     cluster.start(Member(0))?;
-    // Without the flag it would ask for the cluster's settings, which waits for the regions.
-    cluster.ctl(&["--api-version", "1", "tso"])?;
+    cluster.ctl(&["tso"])?;
     let timestamp = started.elapsed();
     cluster.ctl(&["region", "list", "--limit", "1"])?;
     let wait = |name| number(&report, name).map(|us| format!("{:.2} ms", us / 1e3));
