@@ -130,7 +130,7 @@ pub const ASYNC_KEY_BYTES_MAX: usize = 4_096;
 pub const RESOLVE_LITE_MAX: u64 = 16;
 /// Capacity of the cache of finished transactions, whose locks are resolved without another check.
 pub const RESOLVED_TXNS_MAX: usize = 2_048;
-/// Maximum number of split requests to the scheduler, each of which waits for two seconds.
+/// Maximum number of split requests in a row that finish no split. Each waits for two seconds.
 pub const SPLIT_ATTEMPTS_MAX: usize = 5;
 
 /// Size of a page of changes in bytes. A feed has one in flight for each of its parallel regions.

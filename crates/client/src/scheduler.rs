@@ -180,22 +180,15 @@ impl SchedulerClient {
         codec.boundary(&codec.wire(key))
     }
 
-    /// Splits regions at these keys. Returns the regions that begin there, fewer than keys if some
-    /// splits do not finish within some seconds.
+    /// Splits regions at these keys. Returns the regions that begin there, fewer than keys if no
+    /// further split has finished for about ten seconds.
     pub async fn split(
         &self,
         keys: &[Key],
         mode: KeyMode,
     ) -> Result<Vec<RegionId>, SchedulerError> {
         let keys: Vec<_> = keys.iter().map(|key| self.boundary_at(key, mode)).collect();
-        let mut region_ids = Vec::new();
-        for _ in 0..SPLIT_ATTEMPTS_MAX {
-            region_ids = self.call(|scheduler| scheduler.split(keys.clone())).await?;
-            if region_ids.len() == keys.len() {
-                break;
-            }
-        }
-        Ok(region_ids)
+        await_splits(keys.len(), || self.call(|scheduler| scheduler.split(keys.clone()))).await
     }
 
     /// Returns the region of a key.
@@ -297,5 +290,57 @@ impl SchedulerClient {
     ) -> Result<T, SchedulerError> {
         let mut retry = self.core.retry_state(self.core.timeout);
         Ok(self.core.call_scheduler(&mut retry, call).await?)
+    }
+}
+
+/// Repeats a request for `count` splits until all are finished, or until they make no progress.
+async fn await_splits<F>(
+    count: usize,
+    mut request: impl FnMut() -> F,
+) -> Result<Vec<RegionId>, SchedulerError>
+where
+    F: Future<Output = Result<Vec<RegionId>, SchedulerError>>,
+{
+    // A merge can undo a split, so only a new maximum counts as progress.
+    let mut most = 0;
+    let mut stalled = 0;
+    loop {
+        let region_ids = request().await?;
+        stalled = if region_ids.len() > most { 0 } else { stalled + 1 };
+        most = most.max(region_ids.len());
+        if region_ids.len() == count || stalled == SPLIT_ATTEMPTS_MAX {
+            return Ok(region_ids);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Returns how many of 100 splits are reported, if the requests find so many finished.
+    fn reported(finished: impl IntoIterator<Item = u64>) -> usize {
+        let mut finished = finished.into_iter();
+        let request = || {
+            let count = finished.next().expect("too many requests");
+            ready(Ok((1..=count).filter_map(RegionId::new).collect()))
+        };
+        await_splits(100, request).now_or_never().unwrap().unwrap().len()
+    }
+
+    #[test]
+    fn splits_are_awaited_for_as_long_as_they_make_progress() {
+        assert_eq!(reported(1..=100), 100);
+        assert_eq!(reported([0, 0, 0, 0, 50, 50, 50, 50, 50, 100]), 100);
+    }
+
+    #[test]
+    fn the_wait_ends_when_splits_stall_or_are_undone() {
+        assert_eq!(reported([0; SPLIT_ATTEMPTS_MAX]), 0);
+        assert_eq!(reported([60, 50, 60, 50, 60, 50]), 50);
     }
 }
