@@ -95,9 +95,9 @@ pub const ENTRY_OVERHEAD: usize = 32;
 /// Eight entries of the largest size, so that only load reaches the limit, never a single request.
 pub const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Number of messages in one iteration of a store loop. Ticks are handled between iterations, so a
-/// busy region delays those of all others: this many writes, of some 17,000 instructions each, take
-/// less than half a tick. Larger iterations would save nothing.
+/// Number of messages in one iteration of a store loop, besides heartbeats. Ticks are handled
+/// between iterations, so a busy region delays those of all others: this many writes, of some
+/// 17,000 instructions each, take less than half a tick. Larger iterations would save nothing.
 pub const ITERATION_MESSAGES_MAX: usize = 4096;
 
 /// Size at which writes are no longer batched into one entry, in bytes. Far below

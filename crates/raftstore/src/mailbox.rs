@@ -105,10 +105,13 @@ impl Mailbox {
     }
 
     /// Moves up to [`ITERATION_MESSAGES_MAX`] queued messages into `messages`, without waiting.
+    ///
+    /// Heartbeats and their replies do not count. An overloaded loop produces them for all its
+    /// awake regions in every iteration, and would fall further behind each time if it took fewer.
     pub fn take(&self, messages: &mut VecDeque<StoreMsg>) {
         let state = &mut *self.lock();
-        if state.messages.len() > ITERATION_MESSAGES_MAX {
-            for message in state.messages.drain(..ITERATION_MESSAGES_MAX) {
+        if let Some(count) = first_over_limit(&state.messages) {
+            for message in state.messages.drain(..count) {
                 state.bytes -= size_of(&message);
                 messages.push_back(message);
             }
@@ -261,6 +264,22 @@ impl Inbox {
     fn of(&self, region: RegionId) -> &Mailbox {
         &self.loops[loop_of(region, self.loops.len())]
     }
+}
+
+/// Returns the position of the first message that has to wait for the next iteration.
+fn first_over_limit(messages: &VecDeque<StoreMsg>) -> Option<usize> {
+    if messages.len() <= ITERATION_MESSAGES_MAX {
+        return None;
+    }
+    let mut counted = messages.iter().enumerate().filter(|(_, message)| !is_heartbeat(message));
+    counted.nth(ITERATION_MESSAGES_MAX).map(|(position, _)| position)
+}
+
+fn is_heartbeat(message: &StoreMsg) -> bool {
+    let StoreMsg::Envelope(Envelope { content: Content::Raft(message), .. }) = message else {
+        return false;
+    };
+    matches!(message.body, Body::Heartbeat { .. } | Body::HeartbeatReply { .. })
 }
 
 fn size_of(message: &StoreMsg) -> usize {

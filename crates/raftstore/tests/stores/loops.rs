@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use kiva_base::{Epoch, KeyRange, Peer, RaftTerm, Region, RegionError};
-use kiva_raft::{Body, EntryId, Index};
+use kiva_raft::{Body, EntryId, Index, Round, Term};
 use kiva_raftstore::limits::{
     APPLY_BATCH_MAX, BATCHED_WRITES_MAX, ITERATION_MESSAGES_MAX, MAILBOX_BYTES_MAX,
 };
@@ -123,10 +123,10 @@ fn an_unknown_region_is_refused_and_a_broadcast_reaches_every_loop() {
 fn destroyed_peers_leave_nothing_behind() {
     let mut cluster = alone(1, |_| {});
     let here = cluster.stores[&1].opened.log.status().regions;
-    let last = EntryId::new(kiva_raft::Term(5), Index(9));
+    let last = EntryId::new(Term(5), Index(9));
     let pre_vote = |region, conf_ver| {
         let to = Peer { id: peer_id(region), ..peer(1) };
-        let vote = raft_envelope(region, peer(2), to, kiva_raft::Term(6), Body::PreVote { last });
+        let vote = raft_envelope(region, peer(2), to, Term(6), Body::PreVote { last });
         Envelope { epoch: Epoch { conf_ver, version: 1 }, ..vote }
     };
     let inbox = cluster.stores[&1].opened.inbox.clone();
@@ -217,4 +217,20 @@ fn a_hot_region_delays_neither_ticks_nor_other_regions() {
     }
     cluster.run_until_idle();
     assert!(cluster.stores[&1].opened.loops[0].store.is_idle());
+}
+
+/// A loop with more awake regions than the limit would get more heartbeats than it takes.
+#[test]
+fn heartbeats_do_not_count_against_the_limit_of_an_iteration() {
+    let mailbox = Mailbox::new();
+    let inbox = Inbox::new([mailbox.clone()].into());
+    let heartbeat = Body::Heartbeat { commit: Index::ZERO, round: Round(1) };
+    let reply = Body::HeartbeatReply { round: Round(1) };
+    let envelope = |body: &Body| raft_envelope(1, peer(2), peer(1), Term(6), body.clone());
+    for number in 0..=ITERATION_MESSAGES_MAX {
+        inbox.deliver([&heartbeat, &reply].map(envelope));
+        mailbox.request(write(1, number, 1).0).unwrap();
+    }
+    mailbox.take(&mut VecDeque::new());
+    assert_eq!(mailbox.len(), 1, "only the last write has to wait");
 }
