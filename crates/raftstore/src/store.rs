@@ -523,6 +523,7 @@ impl StoreLoop {
                 return None;
             }
             Some(peer) if peer.is_destroying() || peer.peer().id > to.id => return None,
+            Some(peer) if peer.is_reply_from_before_hibernation(message) => return None,
             Some(peer) => {
                 let is_nonmember = peer.is_nonmember(from.id, *epoch);
                 if is_nonmember && !peer.are_removals_durable() {

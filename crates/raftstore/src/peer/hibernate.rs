@@ -2,7 +2,7 @@
 //!
 //! The leader of an idle region announces hibernation ([`Content::Hibernate`]), and each follower
 //! with the same log hibernates with it. Store-level heartbeats replace those of the regions, see
-//! `store/hibernate.rs`. Any request or message wakes a hibernating peer, and its next messages
+//! `store/hibernate.rs`. A request or a message wakes a hibernating peer, and its next messages
 //! wake the others. A hibernating leader has no lease, so the first read confirms its leadership.
 
 use kiva_base::{Moment, Peer, PeerRole, StoreId, Timestamp};
@@ -38,6 +38,16 @@ impl PeerFsm {
     /// Returns true while the Raft timers are stopped.
     pub(crate) fn is_hibernating(&self) -> bool {
         self.node.is_quiescent()
+    }
+
+    /// Returns true for the reply to a heartbeat that this leader sent before it hibernated. It
+    /// must not wake the leader: when a round trip takes longer than the heartbeat interval, one is
+    /// always in flight. The heartbeats of a hibernating leader have round zero.
+    pub(crate) fn is_reply_from_before_hibernation(&self, message: &Message) -> bool {
+        self.is_hibernating()
+            && self.node.is_leader()
+            && message.term == self.node.term()
+            && matches!(message.body, Body::HeartbeatReply { round } if round != Round::ZERO)
     }
 
     /// Returns true if the peer lost its leader recently. A group without a leader for longer may

@@ -241,26 +241,15 @@ impl StoreLoop {
 
     /// Hibernates the idle leaders. Called at the end of an iteration, when they have no work left.
     pub(super) fn hibernate_idle(&mut self) {
-        let mut hibernating = BTreeMap::new();
         for region in std::mem::take(&mut self.hibernation.idle) {
             let peer = self.peers.get_mut(&region);
-            let peer = peer.filter(|peer| peer.is_awake() && peer.is_leader());
-            hibernating.extend(peer.and_then(PeerFsm::hibernate).map(|watches| (region, watches)));
-        }
-        if hibernating.is_empty() {
-            return;
-        }
-        // A heartbeat of this iteration would be answered, and the reply would wake the leader.
-        self.out.envelopes.retain(|(_, envelope)| {
-            let Content::Raft(message) = &envelope.content else { return true };
-            !matches!(message.body, Body::Heartbeat { .. })
-                || !hibernating.contains_key(&envelope.region)
-        });
-        for (region, watches) in hibernating {
-            if let Some(peer) = self.peers.get(&region) {
+            let Some(peer) = peer.filter(|peer| peer.is_awake() && peer.is_leader()) else {
+                continue;
+            };
+            if let Some(watches) = peer.hibernate() {
                 peer.announce_hibernation(&mut self.out);
+                self.begin_rest(region, watches);
             }
-            self.begin_rest(region, watches);
         }
     }
 
@@ -436,7 +425,12 @@ impl StoreLoop {
             hibernated.confirmed = self.hibernation.ticks;
             return true;
         }
-        let watches = if peer.has_applied(last) { peer.hibernate() } else { None };
+        if !peer.has_applied(last) {
+            return false;
+        }
+        // The leader's last heartbeat may have arrived in this iteration, and its reply is pending.
+        self.end_peer_iteration(region);
+        let watches = self.peers.get_mut(&region).and_then(PeerFsm::hibernate);
         watches.map(|watches| self.begin_rest(region, watches)).is_some()
     }
 }

@@ -1,12 +1,14 @@
 //! Hibernation: idle regions cause no load, and fail over as fast as busy ones.
 
+use std::collections::BTreeMap;
+
 use kiva_base::{Epoch, KeyRange, Timestamp, fixtures};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::{CONCURRENT_ELECTIONS_MAX, ROLL_CALL_TIMEOUT};
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::router::RequestContext;
-use kiva_raftstore::transport::Content;
+use kiva_raftstore::transport::{Content, Envelope};
 use kiva_testkit::stepped::{self, TestCluster, TestMachine, full_region, peer};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -232,6 +234,40 @@ fn regions_hibernate_on_overloaded_stores() {
         cluster.run_until_idle();
     }
     assert_eq!(awake(&cluster), 0);
+}
+
+/// Some replies to heartbeats arrive after the leader has begun to hibernate.
+#[test]
+fn regions_hibernate_over_a_slow_link() {
+    hibernate_over(|sent_at| sent_at + 3);
+}
+
+/// A follower gets the last heartbeats and the announcement in one iteration.
+#[test]
+fn regions_hibernate_when_messages_arrive_in_bursts() {
+    hibernate_over(|sent_at| sent_at.next_multiple_of(3) + 1);
+}
+
+/// Wakes five regions, and checks that they hibernate again without an election. `arrival` returns
+/// the tick at which a message arrives.
+fn hibernate_over(arrival: impl Fn(u32) -> u32) {
+    let mut cluster = hibernating(5);
+    for key in ["A", "a", "b", "c", "d"] {
+        stepped::put(&mut cluster, 1, key).expect("store 1 leads");
+    }
+    assert_eq!(awake(&cluster), 15);
+    let term = cluster.peer_for_key(1, "a").term;
+    cluster.message_filter = Box::new(|_| false);
+    cluster.sent.clear();
+    let mut in_flight = BTreeMap::<u32, Vec<Envelope>>::new();
+    for tick in 0..50 {
+        for envelope in in_flight.remove(&tick).unwrap_or_default() {
+            cluster.store(envelope.to.store.get()).opened.inbox.deliver([envelope]);
+        }
+        cluster.tick(1);
+        in_flight.entry(arrival(tick)).or_default().append(&mut cluster.sent);
+    }
+    assert_eq!((awake(&cluster), cluster.peer_for_key(1, "a").term), (0, term));
 }
 
 /// Creates three stores with 400 hibernating regions led by store 1, and returns a key of each
