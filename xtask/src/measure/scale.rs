@@ -185,14 +185,14 @@ fn bereaved(harness: Harness<'_>, count: usize) -> Result<[String; 4]> {
     let mut cluster = harness.cluster(3, "")?;
     cut(&cluster, (1..count).map(key))?;
     come_to_rest(&cluster)?;
-    // Ids are given out as stores join, and the first one leads all.
-    let stores = cluster.ctl(&["--json", "store", "list"])?;
-    let first = servers::objects(&stores)?.iter().filter_map(|store| store["id"].as_u64()).min();
+    let stores = servers::objects(&cluster.ctl(&["--json", "store", "list"])?)?;
+    let victim = stores.iter().find(|store| store["address"].as_str() == cluster.address(Store(0)));
+    let victim = victim.context("the first store is not listed")?["id"].as_u64();
     let led = |cluster: &ProcessCluster| -> Result<usize> {
         let all = ["--json", "region", "list", "--limit", "1000000"];
         let regions = servers::objects(&cluster.ctl(&all)?)?;
         let leaders = regions.iter().map(|region| region["leader"]["store"].as_u64());
-        Ok(leaders.filter(|store| store.is_none() || *store == first).count())
+        Ok(leaders.filter(|store| store.is_none() || *store == victim).count())
     };
     let all = led(&cluster)?;
     cluster.kill(Store(0))?;
