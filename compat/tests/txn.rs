@@ -65,7 +65,10 @@ async fn a_transaction_reads_its_own_writes_and_others_read_them_after_commit(cl
 async fn a_large_transaction_commits_on_a_slow_disk() {
     let cluster = Cluster::start_with(ApiVersion::V1, "[store]\nsync-delay-us = 250000");
     let client = cluster.txn().await;
-    commit(&client, pairs(0..2 * KEYS)).await;
+    // The client derives the TTL from the size. Without this value it is 3 s, but the first
+    // heartbeat comes after 10 s, and the stores would roll back a commit that is slow.
+    let large = (key(2 * KEYS), vec![7; 6 << 20]);
+    commit(&client, pairs(0..2 * KEYS).into_iter().chain([large])).await;
     assert_eq!(latest(&client, key(KEYS)).await, Some(value(KEYS)));
 }
 
