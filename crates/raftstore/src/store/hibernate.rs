@@ -241,15 +241,26 @@ impl StoreLoop {
 
     /// Hibernates the idle leaders. Called at the end of an iteration, when they have no work left.
     pub(super) fn hibernate_idle(&mut self) {
+        let mut hibernating = BTreeMap::new();
         for region in std::mem::take(&mut self.hibernation.idle) {
             let peer = self.peers.get_mut(&region);
-            let Some(peer) = peer.filter(|peer| peer.is_awake() && peer.is_leader()) else {
-                continue;
-            };
-            if let Some(watches) = peer.hibernate() {
+            let peer = peer.filter(|peer| peer.is_awake() && peer.is_leader());
+            hibernating.extend(peer.and_then(PeerFsm::hibernate).map(|watches| (region, watches)));
+        }
+        if hibernating.is_empty() {
+            return;
+        }
+        // A follower of release 0.4 does not hibernate if a heartbeat comes with the announcement.
+        self.out.envelopes.retain(|(_, envelope)| {
+            let Content::Raft(message) = &envelope.content else { return true };
+            !matches!(message.body, Body::Heartbeat { .. })
+                || !hibernating.contains_key(&envelope.region)
+        });
+        for (region, watches) in hibernating {
+            if let Some(peer) = self.peers.get(&region) {
                 peer.announce_hibernation(&mut self.out);
-                self.begin_rest(region, watches);
             }
+            self.begin_rest(region, watches);
         }
     }
 

@@ -270,6 +270,25 @@ fn hibernate_over(arrival: impl Fn(u32) -> u32) {
     assert_eq!((awake(&cluster), cluster.peer_for_key(1, "a").term), (0, term));
 }
 
+/// A follower of release 0.4 would stay awake, and so would its region during a rolling upgrade.
+#[test]
+fn the_announcement_replaces_a_heartbeat_that_is_due() {
+    // The phase of the heartbeats depends on the tick at which the leader wakes.
+    for delay in 0..5 {
+        let mut cluster = hibernating(1);
+        cluster.tick(delay);
+        stepped::put(&mut cluster, 1, "a").unwrap();
+        let hibernates = (0..60).any(|_| {
+            cluster.sent.clear();
+            cluster.tick(1);
+            awake(&cluster) == 0
+        });
+        assert!(hibernates);
+        let is_raft = |envelope: &&Envelope| matches!(envelope.content, Content::Raft(_));
+        assert_eq!(cluster.sent.iter().find(is_raft), None, "after a delay of {delay}");
+    }
+}
+
 /// Creates three stores with 400 hibernating regions led by store 1, and returns a key of each
 /// region.
 fn many_hibernating() -> (TestCluster, Vec<String>) {
