@@ -90,15 +90,19 @@ async function test(browser) {
   await plain.page.close();
   console.log("complete without script");
 
-  const table = page.locator("#stores");
-  await table.focus();
-  await table.evaluate((it) => it.scrollTo({ left: 150 }));
+  // A locator would find the table in one call and use it in another, when a refresh may have replaced it.
+  await page.evaluate(() => {
+    const table = document.getElementById("stores");
+    table.focus();
+    table.scrollTo({ left: 150 });
+  });
   stores[0].child.kill("SIGKILL");
   await page.getByRole("heading", { name: "Degraded" }).waitFor();
-  assert.deepEqual(await table.evaluate((it) => [it.scrollLeft, it === document.activeElement]), [150, true]);
+  const focused = await page.evaluate(() => [document.activeElement.id, document.activeElement.scrollLeft]);
+  assert.deepEqual(focused, ["stores", 150]);
   console.log("renewed, with focus and scroll position kept");
   await page.getByText("All of zone=a is lost").waitFor();
-  const lost = table.locator("tbody tr", { hasText: "zone=a" }).locator("td");
+  const lost = page.locator("#stores tbody tr", { hasText: "zone=a" }).locator("td");
   const [diskFree, lag] = [lost.nth(3), lost.nth(6)];
   assert.equal(await diskFree.textContent(), "?");
   await lag.filter({ hasText: /^[1-9]/ }).waitFor();
