@@ -333,6 +333,10 @@ pub const LAGS_REPORTED_MAX: usize = 4_096;
 /// one for a hibernating leader to wake, and two for its checks.
 pub const START_DOUBT_TIMEOUTS: u32 = 3;
 
+/// Time for which a node counts as stopping after it has last said so. By then its silence has been
+/// noticed, even with the longest election timeout.
+pub const STOP_ANNOUNCEMENT_TTL: Duration = Duration::from_millis(3 * ELECTION_TIMEOUT_MS_MAX);
+
 /// Time for which a node gets no leaders after its second failure. It doubles with each one.
 pub const LEADER_BACKOFF_MIN: Duration = Duration::from_secs(10);
 

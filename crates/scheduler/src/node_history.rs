@@ -4,12 +4,14 @@
 //! leaders back later each time. The scheduler's own leader may fail with it, so the other members
 //! get the counts with each answer, and the next leader goes on from there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kiva_base::{Moment, StoreId};
 
-use crate::limits::{LEADER_BACKOFF_MAX, LEADER_BACKOFF_MIN, VERSION_REPORT_INTERVAL};
+use crate::limits::{
+    LEADER_BACKOFF_MAX, LEADER_BACKOFF_MIN, STOP_ANNOUNCEMENT_TTL, VERSION_REPORT_INTERVAL,
+};
 use crate::node_report::NodeReport;
 use crate::upgrade::ClusterNode;
 
@@ -17,8 +19,8 @@ use crate::upgrade::ClusterNode;
 #[derive(Clone, Debug, Default)]
 pub struct NodeHistory {
     outages: BTreeMap<ClusterNode, Outage>,
-    /// Nodes whose last report announced an orderly stop.
-    stopping: BTreeSet<ClusterNode>,
+    /// Nodes whose last report announced an orderly stop, with the time of that report.
+    stopping: BTreeMap<ClusterNode, Moment>,
     starts: BTreeMap<StoreId, Moment>,
 }
 
@@ -57,14 +59,14 @@ impl NodeHistory {
     /// Takes note of the report of a node.
     pub fn on_report(&mut self, sender: ClusterNode, report: &NodeReport, now: Moment) {
         if report.is_stopping {
-            self.stopping.insert(sender);
+            self.stopping.insert(sender, now);
         } else {
             self.stopping.remove(&sender);
         }
         for (node, _) in report.lagging_nodes(sender).filter(|(_, lag)| lag.is_down) {
             let last = self.outages.get(&node).filter(|it| it.is_recent(now));
             let goes_on = last.is_some_and(|it| it.steady(now) < 2 * VERSION_REPORT_INTERVAL);
-            let is_failure = !goes_on && !self.stopping.contains(&node);
+            let is_failure = !goes_on && !self.stopping.contains_key(&node);
             let count = last.map_or(0, |it| it.count).saturating_add(is_failure.into());
             self.outages.insert(node, Outage { end: now, inherited: Duration::ZERO, count });
         }
@@ -80,9 +82,10 @@ impl NodeHistory {
         self.starts.get(&store).map(|start| now.since(*start))
     }
 
-    /// Returns true from the announcement of an orderly stop until the node is back.
-    pub fn is_stopping(&self, node: ClusterNode) -> bool {
-        self.stopping.contains(&node)
+    /// Returns true from the announcement of an orderly stop until the node's next report. The
+    /// announcement also expires, because a node that comes back with version 1 never reports.
+    pub fn is_stopping(&self, node: ClusterNode, now: Moment) -> bool {
+        self.stopping.get(&node).is_some_and(|at| now.since(*at) < STOP_ANNOUNCEMENT_TTL)
     }
 
     /// Returns how much longer a node gets no leaders back. A single failure costs no time.

@@ -365,7 +365,7 @@ impl State {
                     own => own as usize,
                 },
                 leader_weight: if self.upgrade.is_draining(view.store.id, now)
-                    || self.nodes.is_stopping(node)
+                    || self.nodes.is_stopping(node, now)
                 {
                     0
                 } else {

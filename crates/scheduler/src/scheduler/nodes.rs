@@ -53,7 +53,8 @@ impl Scheduler {
             state.nodes.uptime(store, now).is_some_and(|it| it < START_DOUBT_TIMEOUTS * timeout)
                 || state.stores().get(&store).is_some_and(|it| it.has_just_disconnected(now))
         };
-        state.nodes.is_stopping(node) || matches!(node, ClusterNode::Store(id) if is_changing(id))
+        state.nodes.is_stopping(node, now)
+            || matches!(node, ClusterNode::Store(id) if is_changing(id))
     }
 
     /// Returns the judge of voters for this moment.

@@ -22,6 +22,7 @@ use kiva_scheduler::config::GcCollector;
 use kiva_scheduler::error::RequestError;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::limits::TIMESTAMPS_MAX;
+use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::{ClusterMeta, ETCD_FOUNDER, StateCommand};
 use kiva_scheduler::upgrade::{ClusterNode, VersionReport};
 use kiva_scheduler::{
@@ -605,6 +606,19 @@ fn a_drain_ends_after_its_time_or_with_the_next_start_of_the_store() {
     scheduler.drain_store(id.get(), DAY / 2).unwrap();
     scheduler.on_store_start(id, Some(ClusterVersion::CURRENT)).unwrap();
     assert!(!scheduler.is_draining(id));
+}
+
+/// Version 1 sends no reports, so nothing tells that the node is back.
+#[test]
+fn a_node_that_is_rolled_back_to_version_1_does_not_stop_for_ever() {
+    let test = TestScheduler::new();
+    let node = ClusterNode::Member(StoreId::new(2).unwrap());
+    test.scheduler.on_node_report(node, NodeReport { is_stopping: true, ..NodeReport::default() });
+    let is_behind_after = |seconds| {
+        test.clock.advance(Duration::from_secs(seconds));
+        test.scheduler.is_behind(node)
+    };
+    assert_eq!([0, 10, 10].map(is_behind_after), [true, true, false]);
 }
 
 #[test]

@@ -6,7 +6,6 @@ use std::pin::pin;
 use kiva_base::Clock;
 use kiva_base::clock::BoxFuture;
 use kiva_scheduler::limits::CLOCK_VOTE_WAIT_MAX;
-use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::storage::RecordStorage;
 use kiva_scheduler::{LeadershipLost, Member};
 

@@ -3,7 +3,6 @@
 use kiva_scheduler::gc::GC_WORKER;
 use kiva_scheduler::gc::progress::GcObstacle;
 use kiva_scheduler::limits::{GC_LIFE_TIME, GC_SNAPSHOT_LIFE_TIME, GC_SNAPSHOT_STEPS};
-use kiva_scheduler::node_report::NodeReport;
 
 use super::*;
 
