@@ -16,6 +16,9 @@ use crate::check::commit_log::CommitLog;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
+/// Memory for commands that no workload fills.
+const AMPLE_COMMAND_MEMORY: usize = 64 << 20;
+
 /// Incident to which a run can be narrowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Incident {
@@ -189,7 +192,7 @@ impl SimConfig {
             loses_range_journal: false,
             recent_commits_size_max: 1 << 20,
             response_size_max: kiva_kv::limits::RESPONSE_SIZE_MAX,
-            command_memory_max: 64 << 20,
+            command_memory_max: AMPLE_COMMAND_MEMORY,
             merge_probability: Probability::NEVER,
             changes_members: false,
             request_delays: Probability::percent([0, 0, 1, 10][rng.index(4)]),
@@ -241,6 +244,11 @@ impl SimConfig {
     /// Returns true if bits flip in tables and blob files.
     pub(super) fn damages_files(&self) -> bool {
         self.tree.is_some() && self.flips_bits
+    }
+
+    /// Returns true if commands may fill their memory, and the line of those that wait for it.
+    pub(super) fn is_short_of_memory(&self) -> bool {
+        self.command_memory_max < AMPLE_COMMAND_MEMORY
     }
 
     /// Makes the stores host the scheduler's members.

@@ -28,8 +28,9 @@ pub fn simulate_swarm(
         configure(config, seed, features);
         adjust(config);
         let has_files = config.tree.is_some();
-        // A test may also switch on damage through `adjust`.
+        // A test may also switch on damage, or take memory away, through `adjust`.
         if !config.damages_files()
+            && !config.is_short_of_memory()
             && features.faults().all(|it| matches!(it, DamagedFiles | ReadErrors) && !has_files)
         {
             workload.expect_no_overload();
