@@ -24,6 +24,7 @@ const CONFIG: &str = "
 [scheduler.etcd]
 retention-ms = 60000
 log-entries-max = 4000
+cache-bytes = 4194304
 [store]
 memory-bytes = 268435456
 region-max-bytes = 25165824
