@@ -43,7 +43,8 @@ pub fn back_up_and_compare(zones: &Zones) -> Result<String> {
     zones.ctl("backup create last")?;
     let restored = restore(zones, "last")?;
     let etcd_keys = |flags: String| {
-        let line = format!("get --prefix list/ --command-timeout=60s --endpoints {flags}");
+        // Skips the keys that begin with a slash: a backup leaves out those under /tidb/.
+        let line = format!("get 0 --from-key --hex --command-timeout=60s --endpoints {flags}");
         output(Command::new("etcdctl").args(line.split(' ')).current_dir(&zones.folder))
     };
     let tls = "--cacert certs/ca.pem --cert certs/root.pem --key certs/root-key.pem";

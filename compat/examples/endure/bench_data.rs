@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use kiva_launcher::output;
 
-use crate::zones::Zones;
+use crate::zones::{Zones, schedulers};
 
 const OVERWRITES: &str = "--workload txn-commit --txn-size 2 --rate 100 --seconds 15";
 
@@ -21,6 +21,13 @@ impl BenchData {
     /// Writes the missing keys, as a workload of reads does first.
     pub fn load(self, zones: &Zones) -> Result<()> {
         output(&mut self.bench(zones, "--workload snapshot-scan --clients 1 --seconds 1")).map(drop)
+    }
+
+    /// Writes as many keys through etcd's API. A nearly empty engine flushes so rarely that its
+    /// tables pile up for 40 minutes before a compaction, which looks like a leak.
+    pub fn load_etcd(self, zones: &Zones) -> Result<()> {
+        let reads = "--target etcd --workload raw-get --clients 16 --seconds 1";
+        output(&mut self.bench(zones, &format!("{reads} --endpoints {}", schedulers()))).map(drop)
     }
 
     /// Overwrites keys while an event begins, and verifies them.

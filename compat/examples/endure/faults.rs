@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kiva_launcher::LaunchedNode::{self, Member, Store};
 use kiva_launcher::Signal;
 use rand::seq::IteratorRandom;
@@ -43,7 +43,7 @@ pub const FAULTS: [Fault; 12] = [
     passing("drain and restart", |zones, _| drain(zones, mortal_zone())),
     passing("killed log backup", |zones, log| log.kill_and_resume(zones)),
     passing("paused zone", |zones, _| freeze(zones)),
-    passing("killed majority", |zones, _| crash(zones, &[1, 2].map(nodes_of).concat())),
+    passing("killed majority", |zones, _| crash_majority(zones)),
     lasting("isolated zone", |_, _| change_all_links(network::cut)),
     passing("its return", |_, _| change_all_links(network::heal)),
 ];
@@ -51,15 +51,19 @@ pub const FAULTS: [Fault; 12] = [
 /// Follows docs/upgrade.md.
 pub fn upgrade(zones: &mut Zones) -> Result<()> {
     zones.cluster.binary = zones.new_binary.clone();
-    let mut members = zones.ctl_objects("member list")?;
-    members.sort_by_key(|member| member["role"] == "leader");
-    for member in members {
-        zones.restart(Member(member["name"].as_str().context("no name")?.parse()?))?;
+    for member in members_with_leader_last(zones)? {
+        zones.restart(member)?;
     }
     for zone in ZONES {
         drain(zones, zone)?;
     }
     zones.ctl("upgrade finish").map(drop)
+}
+
+fn members_with_leader_last(zones: &Zones) -> Result<Vec<LaunchedNode>> {
+    let mut members = zones.ctl_objects("member list")?;
+    members.sort_by_key(|member| member["role"] == "leader");
+    members.iter().map(|it| Ok(Member(it["name"].as_str().context("no name")?.parse()?))).collect()
 }
 
 fn drain(zones: &mut Zones, zone: usize) -> Result<()> {
@@ -75,6 +79,21 @@ fn crash(zones: &mut Zones, nodes: &[LaunchedNode]) -> Result<()> {
     kill(zones, nodes)?;
     let_it_last();
     zones.start_nodes(nodes)
+}
+
+/// Leaves the scheduler's leader in the lasting zone. A leader has many more connections, so peaks
+/// compare only if that member leads in each part of the run.
+fn crash_majority(zones: &mut Zones) -> Result<()> {
+    crash(zones, &[1, 2].map(nodes_of).concat())?;
+    zones.wait_until_whole()?;
+    retry(|| {
+        let leader = *members_with_leader_last(zones)?.last().context("there is no member")?;
+        if leader != Member(LASTING_ZONE) {
+            zones.restart(leader)?;
+            bail!("the member of the lasting zone does not become the leader");
+        }
+        Ok(())
+    })
 }
 
 fn cut(link: Link) -> Result<()> {

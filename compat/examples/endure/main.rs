@@ -65,6 +65,7 @@ fn run(zones: &mut Zones, duration: Duration, data: BenchData, mut samples: File
         &clients.round(|| old_data.overwrite_during(zones, faults::upgrade))?,
     );
     data.load(zones)?;
+    data.load_etcd(zones)?;
     while began.elapsed() < duration {
         for Fault { name, inject, lasts } in FAULTS {
             let summary = clients.round(|| {

@@ -24,7 +24,7 @@ pub(crate) struct Plan {
     /// Duration of the faults; in a short run the caches and logs are still growing
     #[arg(long, default_value_t = 60)]
     minutes: u64,
-    /// Number of keys that are overwritten in the background
+    /// Number of keys that are overwritten in the background; etcd gets as many
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
     /// Size of their values in bytes
