@@ -10,7 +10,8 @@
 //! | has no peers, or was replaced itself | is replaced, if no region needs it |
 //! | has peers | stays: it may start at another address |
 //!
-//! A replaced store is accepted again as long as it has a peer.
+//! A replaced store is accepted again as long as it has a peer. A known store may also take the
+//! address of one that this leader has not heard from yet; both stay.
 
 use tracing::{info, warn};
 
@@ -19,7 +20,7 @@ use crate::cluster::ClusterView;
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
 use crate::state::{State, StateCommand};
-use crate::store::{Store, StoreState};
+use crate::store::{Store, StoreState, StoreView};
 
 impl Scheduler {
     /// Registers a store or updates its properties. Saves. The state is not the store's to change:
@@ -81,13 +82,18 @@ fn replaced_stores(
     let is_back =
         (!is_empty || was_replaced) && known.is_some_and(|known| known.address == store.address);
     let mut replaced = Vec::new();
-    for other in state.stores().values().map(|view| &view.store) {
+    for StoreView { store: other, last_contact, .. } in state.stores().values() {
         let is_present = matches!(other.state, StoreState::Up | StoreState::Offline);
         if !is_present || other.id == store.id || other.address != store.address {
             continue;
         }
         let address = store.address.clone();
         if cluster.is_connected(other.id) && !is_back {
+            // A new leader only assumes that the other store runs. If all nodes restart in one
+            // process, a refusal would end that process before the assumption expires.
+            if last_contact.is_none() && known.is_some() {
+                continue;
+            }
             return Err(RequestError::AddressTaken { address, other: other.id });
         }
         match cluster.regions_that_need(other.id, state.regions()) {
