@@ -54,14 +54,9 @@ fn a_lock_wait_times_out() {
     lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
     let refused = lock(&store, "k", 2, Duration::ZERO);
     assert!(matches!(&refused, Err(KeyError::Locked(lock)) if lock.start_ts == Timestamp(1)));
-    thread::scope(|threads| {
-        let waits = threads.spawn(|| lock(&store, "k", 2, LOCK_WAIT_MAX));
-        while !waits.is_finished() {
-            store.clock.advance(Duration::from_secs(1));
-            thread::yield_now();
-        }
-        assert_eq!(waits.join().expect("no panic"), refused);
-    });
+    let waiting = start_lock_wait(&store, lock_request("k", 2));
+    store.clock.advance(LOCK_WAIT_MAX);
+    assert_eq!(block_on(waiting).expect("the store works"), refused);
     // A cancelled waiter does not block others.
     roll_back(&store, "k", 1);
     lock(&store, "k", 3, Duration::ZERO).expect("the key is unlocked");

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_executor::block_on;
+use futures_util::future::join;
 use futures_util::poll;
 use kiva_api::store::{PessimisticAction, StatusAction};
 use kiva_base::error::KeyError;
 use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
-use kiva_kv::Error;
 use kiva_kv::WaitPolicy;
 use kiva_kv::limits::PRIMARY_WAIT_MAX;
 use kiva_testkit::stepped::ThreadedStore as Store;
@@ -140,38 +140,28 @@ fn status_check() -> CheckStatus {
     }
 }
 
-fn check(store: &Store, command: CheckStatus) -> Result<KeyResult<TxnStatus>, Error> {
-    block_on(store.executor.check_status(&store.ctx, command))
-}
-
 /// Clients lock their keys in any order, and some fail if the primary is not found.
 #[test]
 fn a_status_check_waits_for_a_missing_primary() {
     let store = Store::new();
-    thread::scope(|threads| {
-        let checking = threads.spawn(|| check(&store, status_check()));
+    let checking = store.executor.check_status(&store.ctx, status_check());
+    let prewrite = async {
         let prewrite = prewrite(&[("primary", MutationOp::Put("new".into()))], START.0);
-        let reply = store.write(prewrite);
+        let reply = store.executor.write(&store.ctx, prewrite).await;
         reply.expect("the store works").expect("no conflict");
-        while !checking.is_finished() {
-            store.clock.advance(PRIMARY_WAIT_MAX / 100);
-            thread::yield_now();
-        }
-        let status = checking.join().expect("no panic").expect("the store works");
-        assert!(matches!(status, Ok(TxnStatus::Alive { .. })), "{status:?}");
-    });
+        store.clock.advance(PRIMARY_WAIT_MAX);
+    };
+    // The check gets the latch first.
+    let (status, ()) = block_on(join(checking, prewrite));
+    assert!(matches!(status, Ok(Ok(TxnStatus::Alive { .. }))), "{status:?}");
 }
 
-/// Runs a status check, and lets its wait for the primary pass.
+/// Runs a status check, and lets its wait for the primary pass. The clock moves once: if it raced
+/// with the store's threads, it could pass the timeout of a proposal.
 fn check_impatiently(store: &Store, command: CheckStatus) -> KeyResult<TxnStatus> {
-    thread::scope(|threads| {
-        let checking = threads.spawn(|| check(store, command));
-        while !checking.is_finished() {
-            store.clock.advance(PRIMARY_WAIT_MAX);
-            thread::yield_now();
-        }
-        checking.join().expect("no panic").expect("the store works")
-    })
+    let checking = store.executor.check_status(&store.ctx, command);
+    let (status, ()) = block_on(join(checking, async { store.clock.advance(PRIMARY_WAIT_MAX) }));
+    status.expect("the store works")
 }
 
 #[test]
@@ -210,8 +200,7 @@ fn an_expired_pessimistic_primary_is_final_for_a_client_without_a_deadline() {
 #[test]
 fn the_second_check_of_an_expired_pessimistic_primary_does_not_fail() {
     let mut store = Store::new();
-    // The impatient checks advance the clock quickly.
-    store.ctx.deadline = Some(store.clock.now() + Duration::from_secs(1 << 30));
+    store.ctx.deadline = Some(store.clock.now() + Duration::from_secs(60));
     let late = expired_pessimistic_lock(&store);
     for action in [StatusAction::TtlExpirePessimisticRollback, StatusAction::LockNotExistDoNothing]
     {
