@@ -12,7 +12,8 @@ use kiva_base::{KeyRange, successor};
 
 use crate::crypto::{EncryptionKey, sha256};
 use crate::error::BackupError;
-use crate::limits::{FILE_BYTES_MAX, FILE_BYTES_TARGET, ZSTD_LEVEL};
+use crate::knobs::FILE_BYTES_TARGET;
+use crate::limits::{FILE_BYTES_MAX, ZSTD_LEVEL};
 use crate::manifest::{BackupCompression, DataFile};
 use crate::record::BackupRecord;
 use crate::runtime::{self, offload};
@@ -46,7 +47,7 @@ impl<'a> DataFileWriter<'a> {
             }
             record.encode(&mut self.buffer);
             self.records += 1;
-            let is_full = self.buffer.len() >= FILE_BYTES_TARGET;
+            let is_full = FILE_BYTES_TARGET.is_reached(self.buffer.len());
             if is_full || position + 1 == records.len() {
                 self.bounds.1 = successor(&record.key);
             }
@@ -180,7 +181,7 @@ mod tests {
     async fn large_values_are_cut_into_files_with_exact_ranges() {
         let folder = tempfile::tempdir().unwrap();
         let location = BackupLocation::open(folder.path().to_str().unwrap()).unwrap();
-        let value = Bytes::from(vec![7; FILE_BYTES_TARGET / 3]);
+        let value = Bytes::from(vec![7; FILE_BYTES_TARGET.get() / 3]);
         let records = ["a", "b", "c", "d"].map(|key| BackupRecord::pair(key.into(), value.clone()));
         let mut writer = DataFileWriter::new(&location, "x");
         writer.add(&records[..1]).await.unwrap();

@@ -40,6 +40,7 @@ mod error;
 mod job;
 mod journal_gap;
 mod json_forms;
+pub mod knobs;
 pub mod limits;
 mod log;
 mod manifest;

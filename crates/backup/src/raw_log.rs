@@ -16,7 +16,8 @@ use crate::copy::with_snapshot;
 use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
 use crate::job::BackupJob;
-use crate::limits::{PAGE_BYTES, RAW_CHUNK_KEYS};
+use crate::knobs::PAGE_BYTES;
+use crate::limits::RAW_CHUNK_KEYS;
 use crate::manifest::{
     BackupKind, BackupManifest, ChangedRange, ChangedRanges, DataSetFiles, to_json,
 };
@@ -113,7 +114,8 @@ async fn copy_chunks(
         for record in page {
             size += record.size();
             // A cut by count would move all later cuts with each new key, and change every chunk.
-            let is_last = size >= PAGE_BYTES || xxh3_64(&record.key).is_multiple_of(RAW_CHUNK_KEYS);
+            let is_last =
+                size >= PAGE_BYTES.get() || xxh3_64(&record.key).is_multiple_of(RAW_CHUNK_KEYS);
             let end = is_last.then(|| successor(&record.key));
             chunk.push(record);
             if let Some(end) = end {

@@ -9,7 +9,8 @@ use kiva_client::{
 
 use crate::error::BackupError;
 use crate::job::{Attempts, BackupJob};
-use crate::limits::{KEY_REQUESTS_AT_ONCE, PAGE_BYTES, PAGE_PAIRS_FIRST};
+use crate::knobs::PAGE_BYTES;
+use crate::limits::{KEY_REQUESTS_AT_ONCE, PAGE_PAIRS_FIRST};
 use crate::record::BackupRecord;
 use crate::runtime;
 use crate::scope::{DataKind, DataSet};
@@ -136,7 +137,8 @@ impl<'a> PairReader<'a> {
         }
         let size: usize =
             page.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, Bytes::len)).sum();
-        self.limit = (PAGE_BYTES * page.len() / size.max(1)).max(1);
+        PAGE_BYTES.crossed_if(size >= PAGE_BYTES.get());
+        self.limit = (PAGE_BYTES.get() * page.len() / size.max(1)).max(1);
         job.throttle(size).await;
         match &self.source {
             PairSource::Raw(raw) if job.api_version.has_ttl() => {

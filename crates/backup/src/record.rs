@@ -11,7 +11,7 @@ use kiva_base::Timestamp;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::limits::WRITE_BYTES;
+use crate::knobs::WRITE_BYTES;
 
 const HAS_VALUE: u8 = 1;
 const HAS_EXPIRY: u8 = 2;
@@ -161,7 +161,8 @@ pub(crate) fn batches(
         let mut batch = vec![records.next()?];
         let mut size = batch[0].size();
         while batch.len() < keys_max
-            && let Some(record) = records.next_if(|record| size + record.size() <= WRITE_BYTES)
+            && let Some(record) =
+                records.next_if(|record| !WRITE_BYTES.is_exceeded(size + record.size()))
         {
             size += record.size();
             batch.push(record);

@@ -21,9 +21,8 @@ use kiva_client::{Client, Key, KeyRange};
 use crate::error::BackupError;
 use crate::job::BackupJob;
 use crate::json_forms::HexRange;
-use crate::limits::{
-    IMPORT_BYTES_MIN, RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL,
-};
+use crate::knobs::IMPORT_BYTES_MIN;
+use crate::limits::{RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL};
 use crate::read::{PairReader, ScanTask};
 use crate::record::PairSum;
 use crate::scope::DataSet;
@@ -269,7 +268,7 @@ impl BackupJob<'_> {
         let rest = plan.files.get(state.files_done..).unwrap_or_default();
         self.progress.begin("restoring", rest.iter().map(|file| file.entry.plain_size).sum());
         let size: u64 = plan.files.iter().map(|file| file.entry.plain_size).sum();
-        let is_dispatched = size >= IMPORT_BYTES_MIN || self.requires_stores();
+        let is_dispatched = IMPORT_BYTES_MIN.is_reached(size) || self.requires_stores();
         let mut saved = self.clock().now();
         // A layer begins when the one before is complete, or an older value could overwrite a newer
         // one.

@@ -21,6 +21,7 @@
 //! | [`split_mix`] | seeded random numbers |
 //! | [`fixtures`] | peers and regions for tests |
 //! | [`flaw`] | seeded bugs for tests |
+//! | [`knob`] | limits that a simulation shrinks |
 
 pub mod address;
 pub mod api_version;
@@ -35,6 +36,7 @@ pub mod fixtures;
 pub mod flaw;
 pub mod id;
 pub mod key;
+pub mod knob;
 pub mod map;
 mod poison;
 mod range_set;

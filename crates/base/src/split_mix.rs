@@ -13,7 +13,7 @@ pub fn next(state: &mut u64) -> u64 {
 
 /// Scrambles the bits of a number.
 #[inline]
-pub fn mix(number: u64) -> u64 {
+pub const fn mix(number: u64) -> u64 {
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)

@@ -8,7 +8,7 @@ use kiva_base::clock::BoxFuture;
 
 use crate::committer::{Began, Committer};
 use crate::error::CommitError;
-use crate::limits::REGION_CONCURRENCY;
+use crate::knobs::REGION_CONCURRENCY;
 use crate::multi_region::{RegionBatch, group_by_region};
 use crate::own_writes::PendingWrite;
 use crate::{Client, KvPair};
@@ -32,7 +32,7 @@ impl Client {
                 Vec::from_iter(batches.into_iter().map(|it| self.commit_batch(it).boxed()));
             // Waits for all even after an error, so that none remains in flight.
             let results: Vec<_> =
-                stream::iter(commits).buffer_unordered(REGION_CONCURRENCY).collect().await;
+                stream::iter(commits).buffer_unordered(REGION_CONCURRENCY.get()).collect().await;
             let errors = results.into_iter().filter_map(Result::err);
             errors.max_by_key(CommitError::is_unknown).map_or(Ok(()), Err)
         })

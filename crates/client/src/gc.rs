@@ -18,7 +18,7 @@ use kiva_base::{Key, KeyRange, LockInfo, Timestamp};
 
 use crate::Client;
 use crate::error::TxnReadError;
-use crate::limits::{LOCKS_PAGE, SMALL_READS_MAX};
+use crate::knobs::{LOCKS_PAGE, SMALL_READS_MAX};
 use crate::region_cache::Route;
 use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
 use crate::resolver::{ResolveResult, resolve_locks};
@@ -84,7 +84,8 @@ impl Client {
         while !ranges.is_empty() {
             let count = ranges.len();
             let scans = ranges.drain(..).map(|range| self.resolve_first_locks(range, until));
-            let mut scans = stream::iter(Vec::from_iter(scans)).buffer_unordered(SMALL_READS_MAX);
+            let mut scans =
+                stream::iter(Vec::from_iter(scans)).buffer_unordered(SMALL_READS_MAX.get());
             let mut errors = Vec::new();
             while let Some((rest, resolved)) = scans.next().await {
                 ranges.extend(rest);
@@ -110,7 +111,7 @@ impl Client {
         let start = Key(range.start().clone());
         let end = Key(range.end().clone());
         let boundary = core.txn.boundary(&start.0);
-        let limit = LOCKS_PAGE as usize;
+        let limit = LOCKS_PAGE.get() as usize;
         let command = KvRequest::ScanLock(ScanLock { max_version, start, end, limit });
         let resolving = async {
             let make = |_: &Route| Ok(Cow::Borrowed(&command));
@@ -122,7 +123,7 @@ impl Client {
                 KvReply::ScanLock(locks) => locks.map_err(TxnReadError::Refused)?,
                 _ => return Err(unexpected_reply().into()),
             };
-            let next = match locks.last().filter(|_| locks.len() >= limit) {
+            let next = match locks.last().filter(|_| LOCKS_PAGE.crossed_if(locks.len() >= limit)) {
                 Some(last) => kiva_base::successor(last.key.as_bytes()),
                 None => core.txn.first_wire(route.region.range.end()),
             };

@@ -115,6 +115,8 @@ mod admin_calls;
 mod deprecated;
 pub mod error;
 pub mod keyspace;
+#[doc(hidden)]
+pub mod knobs;
 pub mod limits;
 pub mod options;
 pub mod rpc;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kiva_api::store::{Reserve, SerializablePrewrite};
+
 pub use crate::deprecated::limits::*;
 
 /// Default time for which an operation may make no progress. A leader is replaced within 1.5 s; the
@@ -111,6 +113,10 @@ pub(crate) const LOSSES_BEFORE_WIDENING: u32 = 3;
 /// Number of read pairs from which a serializable transaction validates them before it locks as
 /// well. A validation then takes milliseconds, in which the locks would block readers.
 pub(crate) const EARLY_VALIDATION_PAIRS: usize = 4_096;
+/// Most keys and ranges whose validation a commit leaves to its store.
+pub(crate) const STORE_VALIDATED_READS_MAX: usize = SerializablePrewrite::READS_MAX;
+/// Most ranges of a reservation. Further ones are joined with their neighbours.
+pub(crate) const RESERVED_RANGES_MAX: usize = Reserve::RANGES_MAX;
 /// Pairs in the first page of a scan stream. Pages grow from there, so a stream that is left early
 /// has read little, and conflicts with little.
 pub(crate) const STREAM_PAGE_MIN: usize = 64;

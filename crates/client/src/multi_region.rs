@@ -18,7 +18,7 @@ use kiva_base::error::LockInfo;
 use kiva_base::{Key, Moment, RegionError};
 
 use crate::keyspace::KeyCodec;
-use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, REGION_CONCURRENCY};
+use crate::knobs::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, REGION_CONCURRENCY};
 use crate::own_writes::PendingWrite;
 use crate::region_cache::Route;
 use crate::region_request::{
@@ -224,7 +224,7 @@ pub(crate) async fn group_by_region<T: KeyedItem>(
 }
 
 fn has_capacity<T: KeyedItem>((batch, size): &(RegionBatch<T>, usize), item: &T) -> bool {
-    batch.items.len() < BATCH_KEYS_MAX && size + item.size() <= BATCH_SIZE_MAX
+    !BATCH_KEYS_MAX.is_reached(batch.items.len()) && !BATCH_SIZE_MAX.is_exceeded(size + item.size())
 }
 
 /// Sends batches, some in parallel, until all are answered or one fails. After a failure no new
@@ -242,7 +242,7 @@ pub(crate) async fn send_batches<S: MultiRegionCommand>(
     let mut was_lost = false;
     let mut last_answer = Moment::default();
     loop {
-        while failed.is_none() && running.len() < REGION_CONCURRENCY {
+        while failed.is_none() && !REGION_CONCURRENCY.is_reached(running.len()) {
             let Some(mut batch) = queue.pop_front() else {
                 break;
             };

@@ -31,9 +31,8 @@ use kiva_base::{Key, KeyError, RegionError, Timestamp};
 use crate::backoff::BackoffKind;
 use crate::committer::{Began, lock_ttl_ms, send_heartbeat};
 use crate::error::{CommitError, RetryCause};
-use crate::limits::{
-    BATCH_KEYS_MAX, BATCH_SIZE_MAX, HEARTBEAT_INTERVAL, LOCK_HANDOVER_RECENT, LOCK_TTL,
-};
+use crate::knobs::{BATCH_KEYS_MAX, BATCH_SIZE_MAX};
+use crate::limits::{HEARTBEAT_INTERVAL, LOCK_HANDOVER_RECENT, LOCK_TTL};
 use crate::options::LockWait;
 use crate::region_cache::Route;
 use crate::region_request::{
@@ -167,9 +166,9 @@ impl PessimisticLocks {
         let mut remaining: Vec<Key> = new.into_iter().cloned().collect();
         // Recorded before the request, because the call may be cancelled.
         self.maybe_locked.extend(remaining.iter().cloned());
-        let mut at_once = BATCH_KEYS_MAX;
+        let mut at_once = BATCH_KEYS_MAX.get();
         // Number of values that fit into a reply, as far as known.
-        let mut fitting = BATCH_KEYS_MAX;
+        let mut fitting = BATCH_KEYS_MAX.get();
         while let Some(first) = remaining.first() {
             let boundary = core.txn.boundary(&core.txn.wire(first));
             let route = core.route(RouteLookup::Key(&boundary), &mut retry).await?;
@@ -227,7 +226,7 @@ impl PessimisticLocks {
         let mut size = 0;
         let follows = |key: &&Key| {
             size += key.0.len();
-            size <= BATCH_SIZE_MAX && route.region.contains(&codec.boundary(&codec.wire(key)))
+            size <= BATCH_SIZE_MAX.get() && route.region.contains(&codec.boundary(&codec.wire(key)))
         };
         1 + keys.iter().skip(1).take_while(follows).count()
     }

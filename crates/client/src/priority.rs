@@ -21,9 +21,8 @@ use kiva_base::{KeyRange, Order, Timestamp};
 
 use crate::backoff::BackoffKind;
 use crate::error::{RetryCause, SchedulerError};
-use crate::limits::{
-    ATTEMPT_TIME_MIN, CALL_TIMEOUT, LOSSES_BEFORE_WIDENING, RESERVATION_MIN, RESERVED_REGIONS_MAX,
-};
+use crate::knobs::{RESERVED_RANGES_MAX, RESERVED_REGIONS_MAX};
+use crate::limits::{ATTEMPT_TIME_MIN, CALL_TIMEOUT, LOSSES_BEFORE_WIDENING, RESERVATION_MIN};
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryState, RouteLookup};
 use crate::scan::ScanRange;
@@ -111,7 +110,7 @@ fn coalesce(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
         }
         overlaps
     });
-    let neighbours = ranges.len().div_ceil(Priority::RANGES_MAX).max(1);
+    let neighbours = ranges.len().div_ceil(RESERVED_RANGES_MAX.cap(ranges.len()).max(1)).max(1);
     ranges.chunks(neighbours).map(|some| some[0].hull(&some[some.len() - 1])).collect()
 }
 
@@ -228,7 +227,7 @@ async fn leaders(
     for range in priority.writes.iter().chain(&priority.reads) {
         let (lower, upper) = codec.wire_range(range);
         let mut rest = ScanRange::new(lower, upper, 1, Order::Forward);
-        while !rest.is_done() && regions < RESERVED_REGIONS_MAX {
+        while !rest.is_done() && !RESERVED_REGIONS_MAX.is_reached(regions) {
             let route = core.route(RouteLookup::Key(&codec.boundary(&rest.lower)), retry).await?;
             rest.advance_past_region(codec, &route);
             by_store.entry(route.store.id).or_insert(route);

@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 use kiva_api::store::FindQuietRanges;
 use kiva_base::{KeyRange, RangeSet};
 
-use crate::limits::{QUIET_REGIONS_PER_REQUEST, REGIONS_PAGE, REPLICA_TIMEOUT};
+use crate::knobs::REGIONS_PAGE;
+use crate::limits::{QUIET_REGIONS_PER_REQUEST, REPLICA_TIMEOUT};
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryState, RouteLookup};
 use crate::rpc::{CallError, RegionInfo, StoreInfo};
@@ -131,7 +132,9 @@ impl ClientCore {
         retry: &mut RetryState,
     ) -> Result<Option<Bytes>, ClientRequestError> {
         let page = self
-            .call_scheduler(retry, |it| it.scan_regions(start.clone(), end.clone(), REGIONS_PAGE))
+            .call_scheduler(retry, |it| {
+                it.scan_regions(start.clone(), end.clone(), REGIONS_PAGE.get())
+            })
             .await?;
         let loaded_until = page.last().map(|last| last.region.range.end().clone());
         let now = self.clock.now();

@@ -11,13 +11,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
 use futures_util::future::{try_join, try_join_all};
-use kiva_api::store::SerializablePrewrite;
 use kiva_base::error::ConflictReason;
 use kiva_base::{IgnorePoison, Key, KeyError, KeyRange, Order, Timestamp, successor};
 
 use crate::error::{CommitError, TxnReadError};
 use crate::keyspace::KeyCodec;
-use crate::limits::{REGION_CONCURRENCY, SCAN_PAGE};
+use crate::knobs::{REGION_CONCURRENCY, SCAN_PAGE, STORE_VALIDATED_READS_MAX};
 use crate::options::IsolationLevel;
 use crate::raw::KvPair;
 use crate::runtime::SecretHasher;
@@ -139,7 +138,7 @@ impl ReadSet {
 
     /// Returns all reads in wire form, if they are few enough for a store to validate.
     pub(crate) fn wire_ranges(&self, codec: &KeyCodec) -> Option<Vec<KeyRange>> {
-        if self.keys.len() + self.scans.len() > SerializablePrewrite::READS_MAX {
+        if STORE_VALIDATED_READS_MAX.is_exceeded(self.keys.len() + self.scans.len()) {
             return None;
         }
         let wire = self.ranges().map(|range| codec.wire_range(&range));
@@ -200,7 +199,7 @@ impl ReadSet {
         start: &Snapshot,
         at: &Snapshot,
     ) -> Result<Option<Key>, TxnReadError> {
-        for scans in self.scans.chunks(REGION_CONCURRENCY) {
+        for scans in self.scans.chunks(REGION_CONCURRENCY.get()) {
             let checks =
                 scans.iter().map(|(range, digest)| self.is_same(start, at, range, *digest));
             let are_same = try_join_all(Vec::from_iter(checks)).await?;
@@ -234,7 +233,7 @@ impl ReadSet {
         limit: usize,
     ) -> Result<ScanDigest, TxnReadError> {
         let mut digest = ScanDigest::default();
-        if limit <= SCAN_PAGE as usize {
+        if limit <= SCAN_PAGE.get() as usize {
             // The transaction has had as many in memory, and this saves the request for the end.
             digest.add(&self.hasher, &snapshot.scan(rest, limit).await?);
             return Ok(digest);

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use kiva_base::{IgnorePoison, Timestamp};
 
-use crate::limits::RESOLVED_TXNS_MAX;
+use crate::knobs::RESOLVED_TXNS_MAX;
 
 /// Cache of finished transactions.
 ///
@@ -31,7 +31,7 @@ impl ResolvedTxns {
     pub(crate) fn insert(&self, start_ts: Timestamp, outcome: TxnOutcome) {
         let mut outcomes = self.outcomes();
         outcomes.insert(start_ts, outcome);
-        if outcomes.len() > RESOLVED_TXNS_MAX {
+        if RESOLVED_TXNS_MAX.is_exceeded(outcomes.len()) {
             outcomes.pop_first();
         }
     }

@@ -48,7 +48,8 @@ use kiva_base::{KeyError, Moment, Timestamp};
 
 use crate::backoff::BackoffKind;
 use crate::error::RetryCause;
-use crate::limits::{OPTIMISTIC_WAIT_MAX, RESOLVE_LITE_MAX, RIVAL_WAIT_MAX};
+use crate::knobs::RESOLVE_LITE_MAX;
+use crate::limits::{OPTIMISTIC_WAIT_MAX, RIVAL_WAIT_MAX};
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_request::{
     ClientCore, ClientRequestError, RetryPolicy, RetryState, unexpected_reply,
@@ -391,7 +392,7 @@ async fn resolve_txn(
     retry: &mut RetryState,
 ) -> Result<(), ClientRequestError> {
     let is_pessimistic = locks.iter().all(is_pessimistic);
-    let is_lite = locks.iter().all(|lock| lock.txn_size < RESOLVE_LITE_MAX);
+    let is_lite = locks.iter().all(|lock| !RESOLVE_LITE_MAX.is_reached(lock.txn_size));
     let command = ResolveKeys { start_ts, commit_ts: outcome, is_lite };
     let keys = locks.into_iter().map(|lock| lock.key.0).collect();
     let done = if is_pessimistic {

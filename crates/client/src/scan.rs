@@ -17,7 +17,7 @@ use kiva_api::store::{KvReply, KvRequest, RawScan, Scan};
 use kiva_base::{Key, KeyRange, Order, RegionError, Timestamp};
 
 use crate::keyspace::KeyCodec;
-use crate::limits::{SCAN_PAGE, SCAN_PAGE_SIZE};
+use crate::knobs::{SCAN_PAGE, SCAN_PAGE_SIZE};
 use crate::multi_region::ReplyError;
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
@@ -119,7 +119,7 @@ async fn scan_remaining<P: PagedScan>(
     mut retry: RetryState,
 ) -> Result<Vec<(Key, Bytes)>, P::Error> {
     let codec = pages.codec(core);
-    let mut page_limit = SCAN_PAGE;
+    let mut page_limit = SCAN_PAGE.get();
     let mut pairs = Vec::new();
     while remaining.limit > 0 && !remaining.is_empty() {
         let limit = remaining.limit.min(page_limit as usize) as u32;
@@ -159,12 +159,15 @@ async fn scan_remaining<P: PagedScan>(
         retry.backoff.reset(core.clock.now());
         remaining.limit = remaining.limit.saturating_sub(page.len());
         match page.last() {
-            Some((last, _)) if page.len() >= limit as usize => remaining.advance_past_key(&last.0),
+            Some((last, _)) if SCAN_PAGE.crossed_if(page.len() >= limit as usize) => {
+                remaining.advance_past_key(&last.0)
+            }
             _ => remaining.advance_past_region(codec, &route),
         }
         let size: usize = page.iter().map(|(key, value)| key.0.len() + value.len()).sum();
-        if let Some(fitting) = (SCAN_PAGE_SIZE * page.len()).checked_div(size) {
-            page_limit = fitting.clamp(1, SCAN_PAGE as usize) as u32;
+        if let Some(fitting) = (SCAN_PAGE_SIZE.get() * page.len()).checked_div(size) {
+            SCAN_PAGE_SIZE.crossed_if(fitting < page.len());
+            page_limit = fitting.clamp(1, SCAN_PAGE.get() as usize) as u32;
         }
         pairs.extend(page);
         if remaining.is_one_page && !pairs.is_empty() {

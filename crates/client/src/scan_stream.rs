@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use kiva_base::{KeyRange, Order};
 
 use crate::error::TxnReadError;
-use crate::limits::{SCAN_PAGE, STREAM_PAGE_MIN};
+use crate::knobs::{SCAN_PAGE, STREAM_PAGE_MIN};
 use crate::own_writes::OwnRange;
 use crate::raw::KvPair;
 use crate::read_set::SharedReads;
@@ -50,7 +50,7 @@ impl ScanStream {
         reads: Option<SharedReads>,
     ) -> Self {
         let reader =
-            PageReader { snapshot, rest: range, order, limit: STREAM_PAGE_MIN, own, reads };
+            PageReader { snapshot, rest: range, order, limit: STREAM_PAGE_MIN.get(), own, reads };
         let pages = stream::try_unfold(reader, PageReader::next_page);
         let pairs = pages.map_ok(|page| stream::iter(page.into_iter().map(Ok))).try_flatten();
         Self(pairs.fuse().boxed())
@@ -96,7 +96,8 @@ impl PageReader {
             reads.update(|reads| reads.add_page(covered.clone(), &stored));
         }
         let page = self.own.merge(&covered, stored, usize::MAX, self.order)?;
-        self.limit = (4 * self.limit).min(SCAN_PAGE as usize);
+        STREAM_PAGE_MIN.crossed_if(!self.rest.is_empty());
+        self.limit = (4 * self.limit).min(SCAN_PAGE.get() as usize);
         Ok(Some((page, self)))
     }
 }

@@ -8,7 +8,8 @@ use kiva_base::{Key, KeyRange, RegionId, StoreId, Timestamp};
 
 use crate::admin_calls::admin_calls;
 use crate::error::SchedulerError;
-use crate::limits::{REGIONS_PAGE, SPLIT_ATTEMPTS_MAX};
+use crate::knobs::REGIONS_PAGE;
+use crate::limits::SPLIT_ATTEMPTS_MAX;
 use crate::region_request::ClientCore;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
@@ -77,7 +78,8 @@ impl SchedulerClient {
         let mut start = range.start().clone();
         let mut regions: Vec<RegionInfo> = Vec::new();
         while regions.len() < limit {
-            let page_limit = (limit - regions.len()).min(REGIONS_PAGE as usize) as u32;
+            let page_limit =
+                REGIONS_PAGE.cap(u32::try_from(limit - regions.len()).unwrap_or(u32::MAX));
             let page = self
                 .call(|scheduler| {
                     scheduler.scan_regions(start.clone(), range.end().clone(), page_limit)

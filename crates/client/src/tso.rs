@@ -11,7 +11,7 @@ use kiva_base::codec::DecodeError;
 use kiva_base::{IgnorePoison, Timestamp};
 
 use crate::error::SchedulerError;
-use crate::limits::TIMESTAMPS_PER_CALL;
+use crate::knobs::TIMESTAMPS_PER_CALL;
 use crate::rpc::{SchedulerCallError, SchedulerPort, Spawn};
 
 /// Queue of callers that wait for a timestamp.
@@ -92,7 +92,7 @@ fn take_waiters(tso: &TsoBatcher) -> Option<Vec<TsoWaiter>> {
         state.is_running = false;
         return None;
     }
-    let count = state.waiting.len().min(TIMESTAMPS_PER_CALL);
+    let count = TIMESTAMPS_PER_CALL.cap(state.waiting.len());
     let later = state.waiting.split_off(count);
     Some(std::mem::replace(&mut state.waiting, later))
 }

@@ -43,6 +43,7 @@ pub mod cf;
 pub mod compaction_filter;
 pub mod flow_control;
 mod ingestion;
+pub mod knobs;
 pub mod limits;
 pub mod memory;
 mod non_blocking;
@@ -64,7 +65,7 @@ pub use compaction_filter::{
 };
 pub use ingestion::Ingestion;
 pub use kiva_base::Order;
-pub use non_blocking::{within_steps, without_disk_reads};
+pub use non_blocking::{count_steps, within_steps, without_disk_reads};
 pub use size::Size;
 
 /// Ordered local key-value storage with column families.

@@ -76,8 +76,8 @@ pub const BLOB_FILE_SHARE_MIN: u64 = 256;
 /// Blob files that a table may refer to before its next compaction gathers their values.
 pub const BLOB_REFERENCES_MAX: usize = 512;
 
-/// Blob files that such a table keeps: few enough that the next compactions need not gather again.
-pub const BLOB_REFERENCES_KEPT: usize = BLOB_REFERENCES_MAX / 4;
+/// Such a table keeps 1/4 of them: few enough that the next compactions need not gather again.
+pub const BLOB_REFERENCES_KEPT_SHARE: usize = 4;
 
 /// Share of garbage in all files above which it is collected. Less costs more copying: under
 /// uniform overwrites, this share costs between one and two bytes per byte.

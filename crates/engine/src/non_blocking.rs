@@ -49,6 +49,13 @@ pub fn within_steps<T>(steps: u64, read: impl FnOnce() -> T) -> Option<T> {
     (DISK_READS.get() == DiskReads::Forbidden).then_some(result)
 }
 
+/// Runs `read`, and also returns the number of entries that iterators of the tree have passed.
+pub fn count_steps<T>(read: impl FnOnce() -> T) -> (T, u64) {
+    let before = STEPS_LEFT.get();
+    let result = read();
+    (result, before - STEPS_LEFT.get())
+}
+
 /// Returns true if this thread may wait for the disk.
 pub(crate) fn may_block() -> bool {
     DISK_READS.get() == DiskReads::Allowed

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kiva_base::{Clock, KeyRange, Moment, Timestamp};
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, ValueFilter};
 
-use crate::limits::CANCELLATION_CHECK_STEPS;
+use crate::knobs::CANCELLATION_CHECK_STEPS;
 
 /// Cancellation token of one command. Clones share the state.
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl CancellationToken {
     /// Counts one pair. The clock is read only now and then, because that costs as much as a pair.
     fn step(&self) -> bool {
         let steps = self.shared.steps.load(Ordering::Relaxed) + 1;
-        if steps < CANCELLATION_CHECK_STEPS {
+        if !CANCELLATION_CHECK_STEPS.is_reached(steps) {
             self.shared.steps.store(steps, Ordering::Relaxed);
             return self.is_cancelled();
         }
@@ -126,7 +126,7 @@ mod tests {
     fn looked_at(end: impl FnOnce(&ManualClock, Arc<()>)) -> u32 {
         let engine = MemoryEngine::new();
         let mut batch = WriteBatch::new();
-        for key in 0..10 * CANCELLATION_CHECK_STEPS {
+        for key in 0..10 * CANCELLATION_CHECK_STEPS.get() {
             batch.put(Cf::Default, &key.to_be_bytes(), b"v");
         }
         engine.write(&batch).unwrap();
@@ -142,7 +142,7 @@ mod tests {
         while pairs.next().unwrap().is_some() {
             count += 1;
         }
-        assert_eq!(view.token.is_cancelled(), count < 10 * CANCELLATION_CHECK_STEPS);
+        assert_eq!(view.token.is_cancelled(), count < 10 * CANCELLATION_CHECK_STEPS.get());
         assert_eq!(view.get(Cf::Default, &[0; 4]).unwrap().is_none(), view.token.is_cancelled());
         count
     }
@@ -150,12 +150,15 @@ mod tests {
     #[test]
     fn a_snapshot_appears_empty_soon_after_cancellation() {
         let mut waits = None;
-        assert_eq!(looked_at(|_, caller| waits = Some(caller)), 10 * CANCELLATION_CHECK_STEPS);
-        assert!(looked_at(|_, caller| drop(caller)) < CANCELLATION_CHECK_STEPS);
+        assert_eq!(
+            looked_at(|_, caller| waits = Some(caller)),
+            10 * CANCELLATION_CHECK_STEPS.get()
+        );
+        assert!(looked_at(|_, caller| drop(caller)) < CANCELLATION_CHECK_STEPS.get());
         let late = |clock: &ManualClock, caller| {
             waits = Some(caller);
             clock.advance(Duration::from_secs(2));
         };
-        assert!(looked_at(late) < CANCELLATION_CHECK_STEPS);
+        assert!(looked_at(late) < CANCELLATION_CHECK_STEPS.get());
     }
 }

@@ -22,7 +22,7 @@ use crate::command::{
 use crate::concurrency_manager::ConcurrencyManager;
 use crate::error::Error;
 use crate::executor::Executor;
-use crate::limits::CHANGE_SCAN_STEP;
+use crate::knobs::CHANGE_SCAN_STEP;
 use crate::txn::check_read_ts;
 
 impl Executor {
@@ -68,7 +68,7 @@ impl ScanChangesCommand {
         // The index has the commits of the whole region. A scan keeps pace with its steps, and the
         // first to end wins, so that a narrow feed pays little however far it is behind.
         let mut scan = LazyCell::new(|| view.snapshot.iter(Cf::Write, &range, Order::Forward));
-        let has_ended = || !(0..CHANGE_SCAN_STEP).all(|_| matches!(scan.next(), Ok(Some(_))));
+        let has_ended = || !CHANGE_SCAN_STEP.rounds().all(|_| matches!(scan.next(), Ok(Some(_))));
         let records = recent.keys(self.region, &range, (after, until), has_ended)?;
         Some(ChangeHints { locks, records })
     }

@@ -28,7 +28,7 @@ use crate::changes::late_imports::LateImports;
 use crate::changes::recent_commits::RecentCommits;
 use crate::future_ts::FutureTsCheck;
 use crate::gc_hints::GcHints;
-use crate::limits::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
+use crate::knobs::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
 use crate::max_ts::MaxTs;
 use crate::memory_locks::{MemoryLocks, changes_only_pessimistic_locks};
 use crate::orphans::Orphans;
@@ -209,7 +209,7 @@ impl ConcurrencyManager {
         let all = self.leader_regions();
         let old =
             all.values().flat_map(|leader| leader.locks.known()).filter(|lock| lock.1 < before);
-        old.take(ORPHANS_MAX).map(|(key, start)| (key.clone(), start)).collect()
+        old.take(ORPHANS_MAX.get()).map(|(key, start)| (key.clone(), start)).collect()
     }
 
     /// Returns the record of an in-memory lock.
@@ -278,7 +278,7 @@ impl ConcurrencyManager {
         batch: &WriteBatch,
     ) -> Result<bool, EngineError> {
         if !changes_only_pessimistic_locks(batch)
-            || self.shared.memory_lock_count.load(Ordering::SeqCst) >= MEMORY_LOCKS_MAX
+            || MEMORY_LOCKS_MAX.is_reached(self.shared.memory_lock_count.load(Ordering::SeqCst))
         {
             return Ok(false);
         }

@@ -15,7 +15,7 @@ use kiva_engine::{Cf, Order, WriteBatch};
 use crate::command::{Command, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
 use crate::destroy::{client_families, delete_family_chunk};
 use crate::error::Error;
-use crate::limits::DELETE_RANGE_KEYS_MAX;
+use crate::knobs::DELETE_RANGE_KEYS_MAX;
 
 /// Request to delete all versions and locks of `start..end`; an empty bound is unbounded. The range
 /// must lie in the region.
@@ -81,7 +81,7 @@ fn batch_end(view: &RegionView<'_>, range: &KeyRange) -> Result<Option<Bytes>, E
         let mut count = 1;
         while let Some((key, _)) = stored.next_key()? {
             count += 1;
-            if count > DELETE_RANGE_KEYS_MAX {
+            if DELETE_RANGE_KEYS_MAX.is_exceeded(count) {
                 let encoded_key = encoded_key_of(cf, &key);
                 let mut end = encoded_key.to_vec();
                 if encoded_key == encoded_key_of(cf, &first) {

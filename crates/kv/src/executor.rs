@@ -58,8 +58,9 @@ use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
 use crate::flashback;
 use crate::future_ts::{FutureTsCheck, TimestampSource};
+use crate::knobs::SHORT_READ_STEPS_MAX;
 use crate::latch::Latches;
-use crate::limits::{COMMIT_WAIT_MAX, SHORT_READ_STEPS_MAX};
+use crate::limits::COMMIT_WAIT_MAX;
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
@@ -398,7 +399,7 @@ impl Executor {
         if !command.is_long() {
             timer.enter_stage(CommandStage::Execute);
             let view = self.shared.region_view(&view, rules);
-            match within_steps(SHORT_READ_STEPS_MAX, || read_within_limit(&command, &view)) {
+            match within_steps(SHORT_READ_STEPS_MAX.get(), || read_within_limit(&command, &view)) {
                 Some(Ok((reply, stats))) => {
                     if stats.met_lock {
                         self.shared.report_locks(&command, &reply);
@@ -408,7 +409,7 @@ impl Executor {
                     return Ok(reply);
                 }
                 Some(Err(error)) if !error.is_large_response() => return Err(error),
-                _ => {}
+                unfinished => drop(SHORT_READ_STEPS_MAX.crossed_if(unfinished.is_none())),
             }
         }
         let view = pool_read::PoolView { view, rules: rules.clone() };

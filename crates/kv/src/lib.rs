@@ -61,6 +61,7 @@ pub mod future_ts;
 pub mod gc;
 pub mod gc_hints;
 pub mod import;
+pub mod knobs;
 pub mod latch;
 pub mod limits;
 pub mod manual_compaction;

@@ -53,8 +53,11 @@ pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// It covers a new timestamp and a statement; a client that does not return wastes it once.
 pub(crate) const LOCK_TURN: Duration = Duration::from_millis(20);
 
-/// Keys that a scan for free keys lists at first, and at most. It also locks no more at once.
-pub(crate) const LOCK_SCAN_KEYS: std::ops::RangeInclusive<usize> = 16..=1024;
+/// Keys that a scan for free keys lists at first.
+pub(crate) const LOCK_SCAN_KEYS_FIRST: usize = 16;
+
+/// Keys that it lists at most. It also locks no more at once.
+pub(crate) const LOCK_SCAN_KEYS_MAX: usize = 1024;
 
 /// Bytes of locked pairs after which such a scan returns.
 pub(crate) const LOCK_SCAN_SIZE_MAX: usize = 1024 * 1024;

@@ -37,7 +37,8 @@ use kiva_base::KeyRange;
 use kiva_engine::{Cf, Op, WriteBatch, ops_of};
 use kiva_txn::lock::is_pessimistic;
 
-use crate::limits::{MEMORY_LOCK_BYTES_MAX, MEMORY_LOCKS_PAUSED_TIMESTAMPS};
+use crate::knobs::MEMORY_LOCK_BYTES_MAX;
+use crate::limits::MEMORY_LOCKS_PAUSED_TIMESTAMPS;
 
 /// In-memory locks of one led region.
 #[derive(Debug, Default)]
@@ -112,7 +113,7 @@ impl MemoryLocks {
     pub(crate) fn apply_in_memory(&mut self, batch: &WriteBatch, locked: &[&[u8]]) -> bool {
         let is_in_memory =
             |key: &&[u8]| self.locks.get(*key).is_some_and(|it| it.state == State::InMemory);
-        let is_full = self.bytes + batch.size() > MEMORY_LOCK_BYTES_MAX;
+        let is_full = MEMORY_LOCK_BYTES_MAX.is_exceeded(self.bytes + batch.size());
         let adds = batch.ops().any(|op| matches!(op, Op::Put { .. }));
         // A lock in the log can be changed only through the log. Deletes pass a pause and a full
         // table: they add nothing that could be lost.

@@ -33,9 +33,8 @@ use kiva_txn::CheckStatus;
 use kiva_txn::lock::Lock;
 
 use crate::executor::Executor;
-use crate::limits::{
-    EXPIRED_PRIMARIES_MAX, ORPHAN_AGE_MS, ORPHAN_KEYS_MAX, ORPHAN_RECHECK_MS, ORPHANS_MAX,
-};
+use crate::knobs::{EXPIRED_PRIMARIES_MAX, ORPHAN_KEYS_MAX, ORPHANS_MAX};
+use crate::limits::{ORPHAN_AGE_MS, ORPHAN_RECHECK_MS};
 
 /// Transactions whose locks blocked a command or limit the safe timestamp.
 #[derive(Default)]
@@ -65,13 +64,13 @@ impl OrphanCandidates {
     /// Adds a key. Returns the time of the next check in physical milliseconds.
     fn add(&mut self, start_ts: Timestamp, key: EncodedKey) -> u64 {
         if let Some(known) = self.txns.get_mut(&start_ts) {
-            if known.keys.len() < ORPHAN_KEYS_MAX {
+            if !ORPHAN_KEYS_MAX.is_reached(known.keys.len()) {
                 known.keys.insert(key);
             }
             return known.check_after_ms;
         }
         // The others are checked repeatedly, so some of them are removed later.
-        if self.txns.len() >= ORPHANS_MAX {
+        if ORPHANS_MAX.is_reached(self.txns.len()) {
             return u64::MAX;
         }
         self.txns.insert(start_ts, OrphanCandidate { keys: [key].into(), check_after_ms: 0 });
@@ -101,7 +100,7 @@ impl Orphans {
         // A copy, which does not keep the request's buffer alive.
         let primary = Key(Bytes::copy_from_slice(check.primary.as_bytes()));
         let mut expired = self.expired_primaries.lock().ignore_poison();
-        if expired.len() == EXPIRED_PRIMARIES_MAX {
+        if EXPIRED_PRIMARIES_MAX.is_reached(expired.len()) {
             expired.pop_front();
         }
         expired.push_back((check.lock_ts, primary));

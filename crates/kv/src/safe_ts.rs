@@ -35,7 +35,7 @@ use kiva_engine::{Cf, Engine, EngineError, Op, Order, ops_of};
 use kiva_txn::classify::is_txn_record;
 use kiva_txn::lock::Lock;
 
-use crate::limits::{LOCK_SCAN_CHANGES_MAX, LOCKS_SCANNED_PER_TIMESTAMP, OLDEST_LOCKS_MAX};
+use crate::knobs::{LOCK_SCAN_CHANGES_MAX, LOCKS_SCANNED_PER_TIMESTAMP, OLDEST_LOCKS_MAX};
 
 /// Identity of one lock scan.
 pub type LockScanId = Arc<()>;
@@ -114,7 +114,7 @@ impl OldestLocks {
     fn set(&mut self, key: Bytes, start: Option<Timestamp>) {
         if let Some(scan) = &mut self.scan {
             scan.changed.insert(key.clone(), start);
-            if scan.changed.len() > LOCK_SCAN_CHANGES_MAX {
+            if LOCK_SCAN_CHANGES_MAX.is_exceeded(scan.changed.len()) {
                 // Too many changes: the scan is discarded and will be repeated.
                 self.scan = None;
             }
@@ -122,7 +122,7 @@ impl OldestLocks {
         match start {
             Some(start) if start < self.unknown_from => {
                 self.known.insert(key, start);
-                if self.known.len() > OLDEST_LOCKS_MAX {
+                if OLDEST_LOCKS_MAX.is_exceeded(self.known.len()) {
                     self.forget_younger();
                 }
             }
@@ -145,8 +145,8 @@ impl OldestLocks {
         if is_known || self.scan.is_some() {
             return None;
         }
-        if self.scanned > LOCKS_SCANNED_PER_TIMESTAMP {
-            self.scanned -= LOCKS_SCANNED_PER_TIMESTAMP;
+        if LOCKS_SCANNED_PER_TIMESTAMP.is_exceeded(self.scanned) {
+            self.scanned -= LOCKS_SCANNED_PER_TIMESTAMP.get();
             return None;
         }
         let id = LockScanId::default();

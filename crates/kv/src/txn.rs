@@ -27,7 +27,8 @@ use crate::command::{
 };
 use crate::error::{Error, Refusal};
 use crate::executor::Executor;
-use crate::limits::{PRIMARY_RETRY_DELAY, PRIMARY_WAIT_MAX, SHORT_BATCH_MAX, check_value};
+use crate::knobs::SHORT_BATCH_MAX;
+use crate::limits::{PRIMARY_RETRY_DELAY, PRIMARY_WAIT_MAX, check_value};
 use crate::metrics::CommandKind;
 
 macro_rules! command {
@@ -449,7 +450,7 @@ impl ReadCommand for BufferBatchGet {
     }
 
     fn is_long(&self) -> bool {
-        self.keys.len() > SHORT_BATCH_MAX
+        SHORT_BATCH_MAX.is_exceeded(self.keys.len())
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error> {
@@ -479,7 +480,7 @@ impl ReadCommand for BatchGet {
     }
 
     fn is_long(&self) -> bool {
-        self.keys.len() > SHORT_BATCH_MAX
+        SHORT_BATCH_MAX.is_exceeded(self.keys.len())
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error> {
@@ -510,7 +511,7 @@ impl ReadCommand for Scan {
     }
 
     fn is_long(&self) -> bool {
-        self.limit > SHORT_BATCH_MAX
+        SHORT_BATCH_MAX.is_exceeded(self.limit)
     }
 
     fn class(&self) -> AdmissionClass {

@@ -25,7 +25,7 @@ use std::sync::{Mutex, MutexGuard};
 use kiva_base::{IgnorePoison, Timestamp};
 use kiva_txn::{Isolation, ReadRules};
 
-use crate::limits::TXN_STATUS_CACHE_MAX;
+use crate::knobs::TXN_STATUS_CACHE_MAX;
 
 /// Least commit timestamps of large transactions.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl TxnStatusCache {
         let entry = entries.entry(start_ts).or_default();
         // Messages may arrive out of order.
         *entry = min_commit_ts.max(*entry);
-        if entries.len() > TXN_STATUS_CACHE_MAX {
+        if TXN_STATUS_CACHE_MAX.is_exceeded(entries.len()) {
             entries.pop_first();
         }
         self.count.store(entries.len(), Ordering::Relaxed);
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn the_oldest_transaction_is_evicted_first() {
         let cache = TxnStatusCache::default();
-        let last = TXN_STATUS_CACHE_MAX as u64 + 1;
+        let last = TXN_STATUS_CACHE_MAX.get() as u64 + 1;
         for start_ts in 1..=last {
             cache.update(Timestamp(start_ts), Timestamp::MAX);
         }

@@ -102,6 +102,8 @@ struct LockWaiter {
     is_shared: bool,
     tag: Bytes,
     is_woken: bool,
+    /// Time at which it looks again without being woken, once it has begun to sleep.
+    sleeps_until: Option<Moment>,
     /// Deadlock that ends the wait.
     deadlock: Option<Deadlock>,
     waker: Option<Waker>,
@@ -309,6 +311,20 @@ impl WaitTable {
         all
     }
 
+    /// Returns the first transaction of each queue in which all sleep until they are woken, with
+    /// the stored key of its lock; `None` for a reservation that has ended.
+    pub(crate) fn sleepers(&self, now: Moment) -> Vec<(Timestamp, Option<EncodedKey>)> {
+        let state = self.state();
+        let sleeps = |it: &LockWaiter| !it.is_woken && it.sleeps_until > Some(now + LOCK_TURN);
+        let asleep = state.queues.iter().filter(|(_, queue)| queue.waiters.iter().all(sleeps));
+        let first = |(stored, queue): (&Bytes, &WaitQueue)| {
+            let key = queue.region.map(|_| EncodedKey(stored.clone()));
+            let is_reserved = key.is_none() && state.reservations.contains(queue.holders[0]);
+            Some((queue.waiters.front()?.txn, key)).filter(|_| !is_reserved)
+        };
+        asleep.filter_map(first).collect()
+    }
+
     /// Ends the last wait of a deadlock, if it still exists.
     pub(crate) fn break_deadlock(&self, cycle: Vec<WaitFor>) {
         let Some(own) = cycle.last().cloned() else { return };
@@ -347,6 +363,10 @@ impl WaitTable {
 }
 
 impl State {
+    fn waiter(&mut self, handle: &WaitHandle) -> &mut LockWaiter {
+        self.queues.get_mut(&handle.stored).expect("a waiter is in its queue").waiter(handle.ticket)
+    }
+
     fn is_woken(&self, stored: &Bytes, txn: Timestamp) -> bool {
         self.queues[stored].waiters.iter().any(|waiter| waiter.txn == txn && waiter.is_woken)
     }
@@ -418,8 +438,7 @@ impl WaitHandle {
     async fn woken(&self) {
         poll_fn(|context| {
             let mut state = self.queues.state();
-            let queue = state.queues.get_mut(&self.stored).expect("a waiter is in its queue");
-            let own = queue.waiter(self.ticket);
+            let own = state.waiter(self);
             if own.is_woken {
                 return Poll::Ready(());
             }
@@ -431,6 +450,7 @@ impl WaitHandle {
 
     /// Waits to be woken. Returns false if that has not happened by `until`.
     pub(crate) async fn woken_before(&self, clock: &dyn Clock, until: Moment) -> bool {
+        self.queues.state().waiter(self).sleeps_until = Some(until);
         with_timeout(clock, until.since(clock.now()), self.woken()).await.is_some()
     }
 

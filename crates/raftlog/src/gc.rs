@@ -18,7 +18,8 @@ use kiva_raft::Index;
 
 use crate::batch::{LogBatch, RewrittenEntry, RewrittenState};
 use crate::index::IndexSlot;
-use crate::limits::{LOG_REWRITE_BYTES, LOG_REWRITE_READ_PARTS, SEGMENTS_PREPARED_MAX};
+use crate::knobs::LOG_REWRITE_BYTES;
+use crate::limits::{LOG_REWRITE_READ_PARTS, SEGMENTS_PREPARED_MAX};
 use crate::reader::{read_at, verified_kind};
 use crate::segment::{self, Segment};
 use crate::shared::{LogCounters, RegionHandle, Shared};
@@ -140,7 +141,7 @@ impl Shared {
                 // Reading may have found new damage.
                 let damage = region.lock().ignore_poison().damage();
                 batch.rewrite(*id, RewrittenState { damage, ..state }, &moved);
-                if batch.size() >= LOG_REWRITE_BYTES {
+                if LOG_REWRITE_BYTES.is_reached(batch.size()) {
                     if let AppendOutcome::Stale = self.append(batch)? {
                         return Ok(None);
                     }
@@ -295,7 +296,7 @@ fn batch_len(slots: &[(Index, IndexSlot)]) -> usize {
     let mut size = 0;
     let fits = |(_, slot): &&(Index, IndexSlot)| {
         size += slot.size() as usize;
-        size <= LOG_REWRITE_BYTES
+        !LOG_REWRITE_BYTES.is_exceeded(size)
     };
     slots.iter().take_while(fits).count().max(usize::from(!slots.is_empty()))
 }

@@ -52,6 +52,7 @@ mod gc;
 mod index;
 mod indexing;
 mod inspect;
+pub mod knobs;
 pub mod limits;
 mod reader;
 mod recover;

@@ -26,7 +26,7 @@ use kiva_raftlog::{Log, RegionLog};
 use crate::command::LogCommand;
 use crate::flashback::{FlashbackStep, apply_flashback_step};
 use crate::flaw::{StoreFlaw, StoreFlaws};
-use crate::limits::APPLY_BATCH_MAX;
+use crate::knobs::APPLY_BATCH_MAX;
 use crate::membership;
 use crate::merge::{self, apply_merge_step, check_can_split_or_merge};
 use crate::message::{
@@ -295,7 +295,7 @@ impl ApplyLoop {
             }
             // Replicas compare their data as of exactly this entry, so the snapshot must have it
             // and no later one.
-            if self.batch.size() >= APPLY_BATCH_MAX
+            if APPLY_BATCH_MAX.is_reached(self.batch.size())
                 || (compare.is_some() && !self.flaws.has(StoreFlaw::DigestOfLaterState))
             {
                 self.write_batch()?;

@@ -85,6 +85,7 @@ pub mod flaw;
 pub mod gc_watermark;
 pub mod handover;
 mod ingest;
+pub mod knobs;
 pub mod limits;
 pub mod load;
 mod log_fetch;

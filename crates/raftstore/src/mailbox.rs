@@ -12,7 +12,8 @@ use std::sync::{Arc, OnceLock};
 use kiva_base::{IgnorePoison, RegionError, RegionId};
 use kiva_raft::{Body, Payload};
 
-use crate::limits::{ITERATION_MESSAGES_MAX, MAILBOX_BYTES_MAX};
+use crate::knobs::ITERATION_MESSAGES_MAX;
+use crate::limits::MAILBOX_BYTES_MAX;
 use crate::message::{ApplyResult, StoreMsg};
 use crate::safe_ts::SafeTs;
 use crate::snapshot::ReceivedSnapshot;
@@ -268,11 +269,11 @@ impl Inbox {
 
 /// Returns the position of the first message that has to wait for the next iteration.
 fn first_over_limit(messages: &VecDeque<StoreMsg>) -> Option<usize> {
-    if messages.len() <= ITERATION_MESSAGES_MAX {
+    if !ITERATION_MESSAGES_MAX.is_exceeded(messages.len()) {
         return None;
     }
     let mut counted = messages.iter().enumerate().filter(|(_, message)| !is_heartbeat(message));
-    counted.nth(ITERATION_MESSAGES_MAX).map(|(position, _)| position)
+    counted.nth(ITERATION_MESSAGES_MAX.get()).map(|(position, _)| position)
 }
 
 fn is_heartbeat(message: &StoreMsg) -> bool {

@@ -11,7 +11,7 @@ use kiva_raftlog::slow_store::SlowStoreDetector;
 use crate::consistency_check::{ConsistencyStats, DestroyedRanges};
 use crate::gc_watermark::GcWatermark;
 use crate::handover::HandoverOffers;
-use crate::limits::REGION_HINTS_MAX;
+use crate::knobs::REGION_HINTS_MAX;
 use crate::placement::FollowerLag;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
@@ -138,7 +138,7 @@ impl RegionRegistry {
     /// clients with a stale epoch.
     pub(crate) fn split_since(&self, region: &Region, version: u64) -> Vec<Region> {
         let splits = region.epoch.version.saturating_sub(version);
-        let splits = usize::try_from(splits).unwrap_or(usize::MAX).min(REGION_HINTS_MAX);
+        let splits = REGION_HINTS_MAX.cap(usize::try_from(splits).unwrap_or(usize::MAX));
         let mut found = vec![region.clone()];
         while found.len() <= splits
             && let Some(end) = found.last().map(|last| last.range.end()).filter(|it| !it.is_empty())

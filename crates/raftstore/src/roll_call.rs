@@ -23,7 +23,7 @@ use futures_channel::oneshot;
 use kiva_base::{IgnorePoison, RaftTerm, RegionId, StoreId, Timestamp};
 use kiva_raft::EntryId;
 
-use crate::limits::ROLL_CALL_REGIONS_MAX;
+use crate::knobs::ROLL_CALL_REGIONS_MAX;
 use crate::sync::{Mutex, MutexGuard};
 use followers::FollowerLog;
 use leaders::{Attendance, HibernatingLeaders};
@@ -209,7 +209,7 @@ impl RollCall<'_> {
         except.extend(late.iter().chain(&locked));
         let messages = attendance.keys().filter_map(|to| {
             let (known, except) = state.leaders.exceptions_for(*to, &except)?;
-            let fits = except.len() <= ROLL_CALL_REGIONS_MAX;
+            let fits = !ROLL_CALL_REGIONS_MAX.is_exceeded(except.len());
             fits.then_some((*to, RollCallMsg::SafeTs { ts, known, except }))
         });
         let messages = messages.collect();

@@ -33,10 +33,11 @@ use crate::balance::{self, RecentLoadMoves};
 use crate::check;
 use crate::cluster::{ClusterView, PeerHealth, StoreCondition, StoreHealth};
 use crate::config::Task;
+use crate::knobs::PATROL_REGIONS_MAX;
 use crate::limits::{
-    BALANCE_MOVES_MAX, FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, PATROL_REGIONS_MAX,
-    REPAIR_PRECEDENCE, REPORTED_PERCENT, REPORTED_WAIT, TASK_OPERATORS_MIN,
-    TASK_OPERATORS_PER_STORE, URGENT_REGIONS_PER_STORE,
+    BALANCE_MOVES_MAX, FINISHED_KEPT, FINISHED_MAX, LEADER_TRANSFERS_MAX, REPAIR_PRECEDENCE,
+    REPORTED_PERCENT, REPORTED_WAIT, TASK_OPERATORS_MIN, TASK_OPERATORS_PER_STORE,
+    URGENT_REGIONS_PER_STORE,
 };
 use crate::operator::{
     Instruction, InvalidOperator, ManualOperator, Operator, OperatorOrigin, OperatorPlan,
@@ -317,10 +318,10 @@ impl Coordinator {
         let first = self.patrol_from.or(RegionId::new(1)).expect("not zero");
         let page: Vec<_> = context
             .regions
-            .page(first, PATROL_REGIONS_MAX)
+            .page(first, PATROL_REGIONS_MAX.get())
             .map(|report| report.region.id)
             .collect();
-        let is_last = page.len() < PATROL_REGIONS_MAX;
+        let is_last = !PATROL_REGIONS_MAX.is_reached(page.len());
         self.patrol_from =
             if is_last { None } else { page.last().and_then(|id| RegionId::new(id.get() + 1)) };
         if is_last {
@@ -654,7 +655,7 @@ fn create_operator(
 /// cluster the patrol would take minutes to reach them.
 fn urgent_regions(context: &SchedulingContext<'_>, first: RegionId) -> Vec<RegionId> {
     let stores =
-        context.cluster.stores.iter().filter(|_| context.regions.len() > PATROL_REGIONS_MAX);
+        context.cluster.stores.iter().filter(|_| context.regions.len() > PATROL_REGIONS_MAX.get());
     let of_store = |(&id, store): (&StoreId, &StoreCondition)| {
         let kinds: &[PeerKind] =
             if store.state != StoreState::Up || store.health == StoreHealth::Down {
@@ -667,7 +668,7 @@ fn urgent_regions(context: &SchedulingContext<'_>, first: RegionId) -> Vec<Regio
         let regions = kinds.iter().flat_map(move |kind| context.regions.on_store(id, *kind, first));
         regions.take(URGENT_REGIONS_PER_STORE).map(|report| report.region.id)
     };
-    stores.flat_map(of_store).take(PATROL_REGIONS_MAX).collect()
+    stores.flat_map(of_store).take(PATROL_REGIONS_MAX.get()).collect()
 }
 
 /// Returns true if checkers can start: most regions of every store have sent a heartbeat, or

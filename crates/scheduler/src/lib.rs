@@ -53,6 +53,7 @@ pub mod id;
 mod import_plan;
 pub mod isolation;
 pub mod keyspace;
+pub mod knobs;
 pub mod leadership;
 pub mod limits;
 pub mod log_loss;

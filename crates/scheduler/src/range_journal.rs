@@ -11,7 +11,7 @@ use kiva_api::store::RangeChange;
 use kiva_base::key::prefix_end;
 use kiva_base::{KeyRange, Timestamp};
 
-use crate::limits::{RANGE_JOURNAL_KEY_MAX, RANGE_JOURNAL_MAX};
+use crate::knobs::{RANGE_JOURNAL_KEY_MAX, RANGE_JOURNAL_MAX};
 
 /// Changes by their beginnings.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ impl RangeJournal {
         if let Some(known) = self.0.get(&change.begin_ts) {
             // The entry may stand for merged ones as well.
             change = RangeChange { end_ts: change.end_ts, ..merged(known, &change) };
-        } else if self.0.len() - patch.len() >= RANGE_JOURNAL_MAX {
+        } else if RANGE_JOURNAL_MAX.is_reached(self.0.len() - patch.len()) {
             // Merged with another entry, the gap would pass for a deletion.
             let mut by_end = Vec::from_iter(self.since(safe_point).filter(|it| !it.is_gap()));
             by_end.sort_by_key(|it| it.end_ts);
@@ -76,7 +76,7 @@ fn merged(one: &RangeChange, other: &RangeChange) -> RangeChange {
 /// Widens a range to short bounds. They are copies, which keep no request in memory.
 fn with_short_bounds(range: &KeyRange) -> KeyRange {
     let [start, end] = [range.start(), range.end()]
-        .map(|key| Bytes::copy_from_slice(&key[..key.len().min(RANGE_JOURNAL_KEY_MAX)]));
+        .map(|key| Bytes::copy_from_slice(&key[..RANGE_JOURNAL_KEY_MAX.cap(key.len())]));
     let end = if end == range.end() { end } else { prefix_end(&end) };
     KeyRange::new(start, end).expect("the range has only grown")
 }
@@ -94,16 +94,16 @@ mod tests {
     #[test]
     fn a_full_journal_covers_every_change_down_to_the_safe_point() {
         let mut journal = RangeJournal::default();
-        let last = RANGE_JOURNAL_MAX as u64 + 9;
+        let last = RANGE_JOURNAL_MAX.get() as u64 + 9;
         for number in (1..=last).chain([10]) {
             journal.apply(journal.record(import(number), Timestamp::ZERO));
         }
-        assert_eq!(journal.0.len(), RANGE_JOURNAL_MAX);
+        assert_eq!(journal.0.len(), RANGE_JOURNAL_MAX.get());
         for change in (1..20).map(import) {
             let entry = journal.since(change.end_ts).next().unwrap();
             assert_eq!(entry.range.intersect(&change.range), change.range);
             assert!(entry.commit_ts <= change.commit_ts);
-            assert_eq!(entry.range.start().len(), RANGE_JOURNAL_KEY_MAX);
+            assert_eq!(entry.range.start().len(), RANGE_JOURNAL_KEY_MAX.get());
         }
         journal.apply(journal.record(import(last + 1), Timestamp(last)));
         assert_eq!(Vec::from_iter(journal.0.keys().map(|ts| ts.0)), [last, last + 1]);
@@ -115,7 +115,7 @@ mod tests {
         for end in [3, 5, 4] {
             journal.apply(journal.record_gap(Timestamp(end)));
         }
-        for number in 6..RANGE_JOURNAL_MAX as u64 + 9 {
+        for number in 6..RANGE_JOURNAL_MAX.get() as u64 + 9 {
             journal.apply(journal.record(import(number), Timestamp::ZERO));
         }
         let gap = |since| journal.since(Timestamp(since)).find(|it| it.is_gap()).cloned();

@@ -43,7 +43,8 @@ use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
 use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::id::IdAllocator;
-use crate::limits::{IDS_LOW, IDS_MAX, REGIONS_COPIED_MAX, REGIONS_SAVED_MAX, TIMESTAMPS_MAX};
+use crate::knobs::{REGIONS_COPIED_MAX, REGIONS_SAVED_MAX};
+use crate::limits::{IDS_LOW, IDS_MAX, TIMESTAMPS_MAX};
 use crate::quota::Quota;
 use crate::regions::RegionHeartbeat;
 use crate::settings::{ClusterSettings, RequestedSettings};
@@ -490,14 +491,16 @@ impl Scheduler {
         let mut rest = range.clone();
         // In pages, because heartbeats wait for the lock on the threads that serve timestamps.
         loop {
-            let count = (limit - found.len()).min(REGIONS_COPIED_MAX);
+            let count = (limit - found.len()).min(REGIONS_COPIED_MAX.get());
             let state = self.shared.state();
             let page = Vec::from_iter(state.regions().covering(&rest).take(count).cloned());
             drop(state);
             let Some((first, last)) = page.first().zip(page.last()) else { return Ok(found) };
             // Regions may have merged since the last page.
             while found.pop_if(|it| it.region.range.end() > first.region.range.start()).is_some() {}
-            let behind = rest.split_at(last.region.range.end()).filter(|_| page.len() == count);
+            let behind = rest
+                .split_at(last.region.range.end())
+                .filter(|_| REGIONS_COPIED_MAX.crossed_if(page.len() == count));
             found.extend(page);
             let Some((_, behind)) = behind else { return Ok(found) };
             rest = behind;
@@ -534,7 +537,7 @@ impl Scheduler {
         let mut removed = Vec::new();
         {
             let mut state = self.shared.state_mut();
-            for id in state.regions_mut().take_unsaved(REGIONS_SAVED_MAX) {
+            for id in state.regions_mut().take_unsaved(REGIONS_SAVED_MAX.get()) {
                 match state.regions().by_id(id) {
                     Some(report) => saved.push(RegionHeartbeat::clone(report)),
                     None => removed.push(id),
@@ -549,7 +552,7 @@ impl Scheduler {
 
     /// Returns true if more regions wait to be saved than one maintenance takes.
     pub(crate) fn has_region_backlog(&self) -> bool {
-        self.shared.state().regions().unsaved_len() > REGIONS_SAVED_MAX
+        REGIONS_SAVED_MAX.is_exceeded(self.shared.state().regions().unsaved_len())
     }
 
     /// Waits for the right to save, and completes a write that another caller has abandoned.

@@ -10,6 +10,7 @@
 
 mod commit;
 mod error;
+pub mod knobs;
 pub mod limits;
 mod read;
 mod scan;

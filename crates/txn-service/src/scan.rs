@@ -4,7 +4,7 @@ use kiva_base::{KeyRange, Order, Timestamp};
 use kiva_client::{Client, KvPair, Snapshot, TxnReadError};
 
 use crate::error::TxnError;
-use crate::limits::{FIRST_BATCH_PAIRS, PAGE_SIZE_MAX, REVERSE_BATCH_PAIRS_MAX};
+use crate::knobs::{FIRST_BATCH_PAIRS, PAGE_SIZE_MAX, REVERSE_BATCH_PAIRS_MAX};
 use crate::read::{ReadPairs, pair_size, snapshot};
 
 /// Valid scan.
@@ -61,7 +61,7 @@ impl PageBuilder {
         mut rest: KeyRange,
     ) -> Result<(), TxnReadError> {
         while !self.is_full && !rest.is_empty() {
-            let limit = self.batch_limit().min(REVERSE_BATCH_PAIRS_MAX);
+            let limit = REVERSE_BATCH_PAIRS_MAX.cap(self.batch_limit());
             let pairs = snapshot.scan_reverse(rest.clone(), limit).await?;
             let last = pairs.last().filter(|_| pairs.len() == limit);
             let parts = last.and_then(|last| rest.split_at(&last.key.0));
@@ -76,19 +76,19 @@ impl PageBuilder {
     /// Returns the number of pairs that probably fill the page.
     fn batch_limit(&self) -> usize {
         let fitting = match self.size.checked_div(self.pairs.len()) {
-            Some(average) => PAGE_SIZE_MAX.saturating_sub(self.size) / average.max(1) + 1,
-            None => FIRST_BATCH_PAIRS,
+            Some(average) => PAGE_SIZE_MAX.get().saturating_sub(self.size) / average.max(1) + 1,
+            None => FIRST_BATCH_PAIRS.cap(self.limit),
         };
         fitting.min(self.limit - self.pairs.len())
     }
 
     fn add(&mut self, pair: KvPair) {
         let size = self.size + pair_size(&pair);
-        self.is_full |= size > PAGE_SIZE_MAX && !self.pairs.is_empty();
+        self.is_full |= PAGE_SIZE_MAX.is_exceeded(size) && !self.pairs.is_empty();
         if !self.is_full {
             self.size = size;
             self.pairs.push(pair);
-            self.is_full = self.pairs.len() == self.limit || size >= PAGE_SIZE_MAX;
+            self.is_full = self.pairs.len() == self.limit || PAGE_SIZE_MAX.is_reached(size);
         }
     }
 }

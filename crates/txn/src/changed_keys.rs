@@ -5,7 +5,7 @@ use kiva_base::{EncodedKey, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::cursor::{Cursor, remaining_range};
-use crate::limits::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX};
+use crate::knobs::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX};
 use crate::outcome::TxnError;
 
 /// Calls `visit` for the first keys of `range` whose newest record is above `after`, with their
@@ -22,7 +22,7 @@ pub(crate) fn visit_changed_keys(
     let mut examined = 0;
     let mut bytes = 0;
     while let Some((stored, _)) = cursor.current() {
-        if examined >= PAGE_RECORDS_MAX || bytes >= PAGE_BYTES_MAX {
+        if PAGE_RECORDS_MAX.is_reached(examined) || PAGE_BYTES_MAX.is_reached(bytes) {
             return Ok(remaining_range(range, stored.to_vec(), Order::Forward));
         }
         let newest = codec::split_version(stored).map(|(key, ts)| (stored.slice_ref(key), ts));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kiva_base::{KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 
-use crate::limits::STEPS_BEFORE_SEEK;
+use crate::knobs::STEPS_BEFORE_SEEK;
 use crate::outcome::TxnError;
 use crate::reader::end_of_records;
 
@@ -92,7 +92,7 @@ impl<'a> Cursor<'a> {
         &mut self,
         mut is_reached: impl FnMut(&[u8]) -> bool,
     ) -> Result<bool, TxnError> {
-        let steps = if self.eager_seeks > 0 { 1 } else { STEPS_BEFORE_SEEK };
+        let steps = if self.eager_seeks > 0 { 1 } else { STEPS_BEFORE_SEEK.get() };
         for _ in 0..steps {
             match &self.current {
                 Some((key, _)) if !is_reached(key) => self.advance()?,

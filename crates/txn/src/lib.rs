@@ -129,6 +129,7 @@ pub mod read_rules;
 pub mod reader;
 pub mod writer;
 
+pub mod knobs;
 pub mod limits;
 pub mod outcome;
 mod requirements;

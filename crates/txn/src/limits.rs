@@ -23,6 +23,12 @@ pub const SHARED_LOCKS_MAX: usize = 1_000;
 /// fifteenth of opening one.
 pub const STEPS_BEFORE_SEEK: usize = 16;
 
+/// Records that one validation of reads examines at most, on the thread of a connection.
+pub(crate) const VALIDATION_RECORDS_MAX: usize = 1024;
+
+/// Versions of a key after which a validation seeks to the next one.
+pub(crate) const VALIDATION_STEPS_BEFORE_SEEK: usize = 8;
+
 /// Most locks that one batch resolves. Each costs up to three operations in a log entry, and other
 /// writers of the key wait for the latch until the batch is applied.
 pub const RESOLVE_LOCKS_MAX: usize = 256;

@@ -27,7 +27,8 @@ use kiva_base::{EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::{SHARED_LOCKS_MAX, encode_key};
+use crate::knobs::SHARED_LOCKS_MAX;
+use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::read_rules::ResponseSize;
@@ -107,7 +108,7 @@ fn lock_key(
     let mut others = Vec::new();
     let own = match reader.lock_for_txn(&encoded, request.start_ts)? {
         Some(lock) if lock.start_ts != request.start_ts => {
-            let has_room = lock.all().count() < SHARED_LOCKS_MAX;
+            let has_room = !SHARED_LOCKS_MAX.is_reached(lock.all().count());
             if !request.is_shared || lock.shared_with.is_none() || !has_room {
                 return Ok(Err(KeyError::Locked(Box::new(lock.info(key)))));
             }

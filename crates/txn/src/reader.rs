@@ -13,7 +13,7 @@ use kiva_base::{EncodedKey, Key, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Iter, Order};
 
 use crate::classify::is_txn_record;
-use crate::limits::STEPS_BEFORE_SEEK;
+use crate::knobs::STEPS_BEFORE_SEEK;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::record::ValueFamily;
@@ -133,7 +133,7 @@ impl<'a> MvccReader<'a> {
         commit_ts: Timestamp,
     ) -> Result<Option<Timestamp>, TxnError> {
         let mut records = self.records(key, commit_ts);
-        for _ in 0..STEPS_BEFORE_SEEK {
+        for _ in STEPS_BEFORE_SEEK.rounds() {
             match records.next()? {
                 Some((_, Write { last_change: Some(ts), .. })) => return Ok(Some(ts)),
                 Some((_, write)) if !write.is_data() => {}

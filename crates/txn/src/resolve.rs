@@ -23,7 +23,7 @@ use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::commit::{check_commit_ts, commit_key};
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::{RESOLVE_KEY_BYTES_MAX, RESOLVE_LOCKS_EXAMINED_MAX, RESOLVE_LOCKS_MAX};
+use crate::knobs::{RESOLVE_KEY_BYTES_MAX, RESOLVE_LOCKS_EXAMINED_MAX, RESOLVE_LOCKS_MAX};
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord, decode_lock_entry};
 use crate::requirements::{Requirements, StoredTs};
@@ -176,7 +176,7 @@ pub fn find_locks(
     // Range from the first key with several such locks.
     let mut resume_range = None;
     let mut iter = view.iter(Cf::Lock, &request.range, Order::Forward);
-    for _ in 0..RESOLVE_LOCKS_EXAMINED_MAX {
+    for _ in RESOLVE_LOCKS_EXAMINED_MAX.rounds() {
         let Some((encoded, record)) = iter.next()? else {
             return Ok(Ok(FoundLocks::new(locks, resume_range)));
         };
@@ -185,7 +185,9 @@ pub fn find_locks(
             request.decisions.get(&lock.start_ts).map(|&decision| (lock.start_ts, decision))
         });
         if let Some((start_ts, decision)) = known.next() {
-            if locks.len() == RESOLVE_LOCKS_MAX || key_bytes >= RESOLVE_KEY_BYTES_MAX {
+            if RESOLVE_LOCKS_MAX.is_reached(locks.len())
+                || RESOLVE_KEY_BYTES_MAX.is_reached(key_bytes)
+            {
                 let unscanned = range_from(encoded, &request.range);
                 return Ok(Ok(FoundLocks::new(locks, resume_range.or(Some(unscanned)))));
             }

@@ -9,7 +9,7 @@ use kiva_base::{EncodedKey, KeyRange, Timestamp, successor};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 
 use crate::classify::is_txn_record;
-use crate::limits::{GC_BYTES_MAX, GC_RECORDS_MAX};
+use crate::knobs::{GC_BYTES_MAX, GC_RECORDS_MAX};
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::reader::split_record_key;
@@ -41,7 +41,7 @@ impl MissingValues {
         let mut count = 0;
         let mut size = 0;
         while let Some((stored, record)) = records.next()? {
-            if count == GC_RECORDS_MAX || size > GC_BYTES_MAX {
+            if count == GC_RECORDS_MAX.get() || size > GC_BYTES_MAX.get() {
                 self.remaining
                     .extend(KeyRange::new(stored, range.end().clone()).map(|it| (cf, it)));
                 break;

@@ -12,7 +12,7 @@ use kiva_api::store::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
 use kiva_base::{EncodedKey, Key, KeyRange, LockInfo, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
-use crate::limits::{CHANGE_PAGE_SIZE_MAX, PAGE_RECORDS_MAX, RESOLVE_LOCKS_MAX};
+use crate::knobs::{CHANGE_PAGE_SIZE_MAX, PAGE_RECORDS_MAX, RESOLVE_LOCKS_MAX};
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::read_rules::{LockCheck, ReadRules};
@@ -128,8 +128,9 @@ impl ChangePageBuilder<'_> {
     }
 
     fn is_full(&self, examined: usize) -> bool {
-        let size_max = self.request.page_size.clamp(1, CHANGE_PAGE_SIZE_MAX);
-        examined >= PAGE_RECORDS_MAX || self.size >= size_max
+        PAGE_RECORDS_MAX.is_reached(examined)
+            || CHANGE_PAGE_SIZE_MAX.is_reached(self.size)
+            || self.size >= self.request.page_size.max(1)
     }
 
     fn end_before(&mut self, key: &Bytes, commit_ts: Timestamp) -> Result<(), TxnError> {
@@ -166,7 +167,7 @@ impl ChangePageBuilder<'_> {
 
     fn scan_locks(&mut self, range: &KeyRange) -> Result<(), TxnError> {
         let mut locks = self.reader.view().iter(Cf::Lock, range, Order::Forward);
-        while self.locks.len() < RESOLVE_LOCKS_MAX
+        while self.locks.len() < RESOLVE_LOCKS_MAX.get()
             && let Some((stored, record)) = locks.next()?
         {
             if let Some((key, lock)) = decode_lock_entry(&stored, &record)? {
@@ -177,7 +178,7 @@ impl ChangePageBuilder<'_> {
     }
 
     fn get_lock(&mut self, key: EncodedKey) -> Result<(), TxnError> {
-        if self.locks.len() < RESOLVE_LOCKS_MAX
+        if self.locks.len() < RESOLVE_LOCKS_MAX.get()
             && codec::is_encoded(&key.0)
             && let Some(lock) = self.reader.lock(&key)?
         {

@@ -5,15 +5,10 @@ use kiva_base::{Key, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::flaw::{self, TxnFlaw};
+use crate::knobs::{VALIDATION_RECORDS_MAX, VALIDATION_STEPS_BEFORE_SEEK};
 use crate::outcome::TxnError;
 use crate::reader::{decode_lock_key, decode_write, end_of_records};
 use crate::write::Write;
-
-/// Records that one validation reads at most, on the thread of a connection.
-const RECORDS_MAX: usize = 1024;
-
-/// Versions of a key after which a seek is cheaper than further steps.
-const VERSIONS_BEFORE_SEEK: usize = 8;
 
 /// Returns the range of the lock and all versions of a stored key.
 pub fn records_of(key: &Bytes) -> Option<KeyRange> {
@@ -55,7 +50,8 @@ pub fn check_reads(
         let mut versions = 0;
         while let Some((stored, _)) = records.next_key()? {
             examined += 1;
-            let version = codec::split_version(&stored).filter(|_| examined <= RECORDS_MAX);
+            let version = codec::split_version(&stored)
+                .filter(|_| !VALIDATION_RECORDS_MAX.is_exceeded(examined));
             let Some((key, commit_ts)) = version else { return Ok(ReadCheck::Uncertain) };
             if commit_ts > start_ts {
                 // Rollbacks and mere locks change no value, and rivals leave many of them.
@@ -70,7 +66,7 @@ pub fn check_reads(
             if *key != current {
                 current = stored.slice_ref(key);
                 versions = 1;
-            } else if versions == VERSIONS_BEFORE_SEEK {
+            } else if VALIDATION_STEPS_BEFORE_SEEK.is_reached(versions) {
                 let rest = KeyRange::new(end_of_records(key), range.end().clone());
                 records = view.iter(Cf::Write, &rest.unwrap_or(KeyRange::EMPTY), Order::Forward);
             }

@@ -26,7 +26,7 @@ use kiva_base::codec::DecodeError;
 use kiva_base::error::LockKind;
 use kiva_engine::VersionKind;
 
-use crate::limits::ROLLBACK_REACH_MS;
+use crate::knobs::ROLLBACK_REACH_MS;
 use crate::lock::Lock;
 use crate::record::{
     RecordReader, ValueFamily, is_wide, put_short_value, put_timestamp, short_value_len,
@@ -258,7 +258,7 @@ const fn kind_from_byte(byte: u8) -> Result<WriteKind, DecodeError> {
 
 /// Returns true if a rollback record is too far above a transaction to concern it.
 pub(crate) fn is_out_of_reach(rollback_ts: Timestamp, ts: Timestamp) -> bool {
-    rollback_ts.physical_ms().saturating_sub(ts.physical_ms()) > ROLLBACK_REACH_MS
+    ROLLBACK_REACH_MS.is_exceeded(rollback_ts.physical_ms().saturating_sub(ts.physical_ms()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kiva_base::{ClusterVersion, EncodedKey, Feature, Timestamp};
 use kiva_engine::{Cf, WriteBatch};
 
-use crate::limits::{NARROW_VALUE_SIZE_MAX, SHORT_VALUE_SIZE_MAX};
+use crate::knobs::SHORT_VALUE_SIZE_MAX;
+use crate::limits::NARROW_VALUE_SIZE_MAX;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::reader::MvccReader;
@@ -55,7 +56,8 @@ impl MvccWriter {
     /// Returns true if a value belongs inside its lock and write records.
     pub fn is_short(&self, value: &[u8]) -> bool {
         let is_wide = self.version.allows(Feature::WideShortValues);
-        value.len() <= if is_wide { SHORT_VALUE_SIZE_MAX } else { NARROW_VALUE_SIZE_MAX }
+        !SHORT_VALUE_SIZE_MAX.is_exceeded(value.len())
+            && (is_wide || value.len() <= NARROW_VALUE_SIZE_MAX)
     }
 
     /// Returns the write record of a put, and writes its value if it is long.

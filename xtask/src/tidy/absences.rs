@@ -16,7 +16,13 @@ struct Absence {
     instead: &'static str,
 }
 
-const ABSENCES: [Absence; 9] = [
+const ABSENCES: [Absence; 10] = [
+    Absence {
+        words: &["with_tiny_knobs"],
+        may: |source| is_crate(source, &["testkit"]) || source.path == "crates/base/src/knob.rs",
+        wrong: "nothing in the binary may shrink a knob",
+        instead: "offer a setting, or let the simulator draw it",
+    },
     Absence {
         words: &["seeded_with", "Flaws::one"],
         may: |source| is_crate(source, &["testkit"]) || source.path == "crates/base/src/flaw.rs",

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kiva_api::store::CommitMode;
 use kiva_base::{Key, Timestamp};
 
-use crate::limits::{ASYNC_KEY_BYTES_MAX, ASYNC_KEYS_MAX};
+use crate::knobs::{ASYNC_KEY_BYTES_MAX, ASYNC_KEYS_MAX};
 use crate::options::CommitModes;
 use crate::resolver::Rivalry;
 
@@ -80,7 +80,8 @@ impl TxnShape {
         }
         let secondaries = secondaries();
         let bytes: usize = secondaries.iter().map(Bytes::len).sum();
-        if secondaries.len() < ASYNC_KEYS_MAX && bytes <= ASYNC_KEY_BYTES_MAX {
+        if !ASYNC_KEYS_MAX.is_reached(secondaries.len()) && !ASYNC_KEY_BYTES_MAX.is_exceeded(bytes)
+        {
             CommitMode::Async { secondaries: secondaries.into_iter().map(Key).collect() }
         } else {
             CommitMode::TwoPhases
@@ -126,7 +127,9 @@ mod tests {
         let is_async = |count, size| {
             TxnShape::default().mode(2, || vec![vec![0; size].into(); count]) != TwoPhases
         };
-        assert!(is_async(ASYNC_KEYS_MAX - 1, 1) && !is_async(ASYNC_KEYS_MAX, 1));
-        assert!(is_async(1, ASYNC_KEY_BYTES_MAX) && !is_async(1, ASYNC_KEY_BYTES_MAX + 1));
+        assert!(is_async(ASYNC_KEYS_MAX.get() - 1, 1) && !is_async(ASYNC_KEYS_MAX.get(), 1));
+        assert!(
+            is_async(1, ASYNC_KEY_BYTES_MAX.get()) && !is_async(1, ASYNC_KEY_BYTES_MAX.get() + 1)
+        );
     }
 }

@@ -23,9 +23,9 @@ use super::FeedError;
 use super::round::pause_after;
 use super::shared_round::{Interest, SharedRound, WatchedKeys};
 use crate::Client;
+use crate::knobs::SHARED_ROUNDS_KEPT;
 use crate::limits::{
     FEED_BUFFER_MIN, FEED_IDLE_INTERVAL, FEED_MEMORY_SHARES, OWN_ROUNDS_MAX, SHARED_ROUND_SIZE,
-    SHARED_ROUNDS_KEPT,
 };
 
 /// Feeds that share their work: a thousand send about as many requests as one. Their clients must
@@ -233,12 +233,12 @@ impl PolledKeyspace {
                 *waiting = None;
             }
             *missed += 1;
-            *missed <= SHARED_ROUNDS_KEPT && !round.doubts(&interest.range)
+            *missed <= SHARED_ROUNDS_KEPT.get() && !round.doubts(&interest.range)
         });
         if self.members.len() < count {
             self.watched = None;
         }
-        if self.rounds.len() == SHARED_ROUNDS_KEPT {
+        if SHARED_ROUNDS_KEPT.is_reached(self.rounds.len()) {
             self.rounds.pop_front();
         }
         self.rounds.push_back((Arc::new(round), memory));

@@ -15,9 +15,10 @@ use super::round::{FeedRound, OversizedRound, pause_after};
 use super::shared_round::Interest;
 use super::{FeedBuilder, FeedError, FeedEvent};
 use crate::KvPair;
+use crate::knobs::SHARED_FEED_SIZE_MAX;
 use crate::limits::{
     CHANGE_PAGE_SIZE, FEED_BARRIER_INTERVAL, FEED_BUFFER_SIZE, FEED_LAG, FEED_PAIR_SIZE_GUESS,
-    FEED_PARTS_PER_BUFFER, FEED_PAUSE_MIN, SHARED_FEED_SIZE_MAX,
+    FEED_PARTS_PER_BUFFER, FEED_PAUSE_MIN,
 };
 
 /// State of a feed between two steps.
@@ -169,7 +170,7 @@ impl FeedReader {
                 let pause = if is_behind { Duration::ZERO } else { pause_after(round.cost) };
                 events = round.buffer.take_commits(part_size);
                 self.seen_at = *began;
-                self.is_light = !is_behind && size <= SHARED_FEED_SIZE_MAX;
+                self.is_light = !is_behind && !SHARED_FEED_SIZE_MAX.is_exceeded(size);
                 self.keep(if oversized.is_some() { self.buffer_size } else { size });
                 if until > self.position {
                     events.push(self.resolve(until, pause));

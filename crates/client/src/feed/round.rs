@@ -13,9 +13,8 @@ use super::FeedEvent;
 use super::buffer::{ReorderBuffer, TxnAssembler, detached};
 use super::pages::read_page;
 use crate::error::TxnReadError;
-use crate::limits::{
-    FEED_PAUSE_MAX, FEED_PAUSE_MIN, FEED_PAUSE_PER_REGION, REGION_CONCURRENCY, SMALL_READS_MAX,
-};
+use crate::knobs::{REGION_CONCURRENCY, SMALL_READS_MAX};
+use crate::limits::{FEED_PAUSE_MAX, FEED_PAUSE_MIN, FEED_PAUSE_PER_REGION};
 use crate::region_request::ClientCore;
 
 /// Round that reads the regions with changes into a buffer, many at a time.
@@ -60,10 +59,11 @@ impl FeedRound {
     /// Reads one page of each of the next regions.
     pub(super) async fn step(&mut self, core: &Arc<ClientCore>) -> Result<(), TxnReadError> {
         self.plan(core).await?;
-        let added = self.waiting.len().min(SMALL_READS_MAX - self.started.len());
+        let added =
+            SMALL_READS_MAX.cap(self.started.len() + self.waiting.len()) - self.started.len();
         self.started.extend(self.waiting.drain(..added));
         // The pages in flight share the same memory, however many they are.
-        let shares = self.started.len().div_ceil(REGION_CONCURRENCY);
+        let shares = self.started.len().div_ceil(REGION_CONCURRENCY.get());
         let until = self.buffer.until();
         let pages =
             join_all(self.started.iter().map(|request| read_part(core, request, until, shares)));

@@ -16,9 +16,8 @@ use super::FeedError;
 use super::buffer::detached;
 use super::pages::read_page;
 use crate::Client;
-use crate::limits::{
-    CHANGE_PAGE_SIZE, FEED_LAG, REPLICA_TIMEOUT, SHARED_ROUND_TIMEOUT, SMALL_READS_MAX,
-};
+use crate::knobs::SMALL_READS_MAX;
+use crate::limits::{CHANGE_PAGE_SIZE, FEED_LAG, REPLICA_TIMEOUT, SHARED_ROUND_TIMEOUT};
 use crate::region_request::ClientCore;
 
 /// What a feed needs of a round.
@@ -137,10 +136,12 @@ impl SharedRound {
             (at, read_page(core, &request).await)
         };
         // The pages in flight take as much memory as the round.
-        let page_size = CHANGE_PAGE_SIZE.min(size_max / parts.len().clamp(1, SMALL_READS_MAX));
+        let page_size =
+            CHANGE_PAGE_SIZE.min(size_max / parts.len().clamp(1, SMALL_READS_MAX.get()));
         let requests = Vec::from_iter(parts.iter().map(|part| self.request(part, page_size)));
         let mut waiting = requests.into_iter().enumerate();
-        let pages = FuturesUnordered::from_iter(waiting.by_ref().take(SMALL_READS_MAX).map(read));
+        let pages =
+            FuturesUnordered::from_iter(waiting.by_ref().take(SMALL_READS_MAX.get()).map(read));
         let mut pages = pin!(pages.take_until(core.clock.sleep(SHARED_ROUND_TIMEOUT)));
         while let Some((at, page)) = pages.next().await {
             let mut next = None;

@@ -15,7 +15,7 @@ use kiva_base::{Key, KeyRange, Order, Timestamp};
 
 use super::flush::{Flusher, LargeTxn};
 use crate::error::TxnReadError;
-use crate::limits::{LOCKS_PAGE, REGION_CONCURRENCY};
+use crate::knobs::{LOCKS_PAGE, REGION_CONCURRENCY};
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_cache::Route;
 use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
@@ -43,7 +43,7 @@ impl Flusher {
         let mut found: BTreeMap<_, _> =
             non_empty.into_iter().map(|(key, value)| (key, Some(value))).collect();
         let checks = empty.into_iter().map(|(key, _)| is_put(self.txn(), key, timeout));
-        let mut checks = stream::iter(checks).buffer_unordered(REGION_CONCURRENCY);
+        let mut checks = stream::iter(checks).buffer_unordered(REGION_CONCURRENCY.get());
         while let Some(answer) = checks.next().await {
             let (key, is_put) = answer?;
             found.insert(key, is_put.then(Bytes::new));
@@ -112,7 +112,7 @@ async fn scan_locks(
     timeout: Duration,
 ) -> Result<(Vec<LockInfo>, Bytes), TxnReadError> {
     let core = &txn.core;
-    let limit = scan_range.limit.min(LOCKS_PAGE as usize);
+    let limit = scan_range.limit.min(LOCKS_PAGE.get() as usize);
     let boundary = core.txn.boundary(&scan_range.lower);
     let make = |route: &Route| {
         let clipped = scan_range.clip_to_region(&core.txn, route);

@@ -14,7 +14,8 @@ use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, ResolveLocks, Rollback
 use kiva_base::{Key, KeyError, Timestamp};
 
 use super::flush::LargeTxn;
-use crate::limits::{CALL_TIMEOUT, REGION_CONCURRENCY};
+use crate::knobs::REGION_CONCURRENCY;
+use crate::limits::CALL_TIMEOUT;
 use crate::region_request::{ClientRequestError, RetryPolicy, RouteLookup, unexpected_reply};
 
 /// Commits all locks of a key range after the primary.
@@ -77,7 +78,7 @@ async fn resolve_span(
     let mut next = Some(core.txn.boundary(&span.0));
     let mut running = FuturesUnordered::new();
     loop {
-        while running.len() < REGION_CONCURRENCY
+        while running.len() < REGION_CONCURRENCY.get()
             && let Some(start) = next.take()
         {
             let mut retry = core.retry_state(core.timeout);

@@ -18,7 +18,7 @@ use tracing::instrument;
 use super::LargeTransaction;
 use super::read_flushed::FlushedKeys;
 use crate::error::TxnReadError;
-use crate::limits::SCAN_PAGE;
+use crate::knobs::SCAN_PAGE;
 use crate::own_writes;
 use crate::raw::KvPair;
 
@@ -62,7 +62,8 @@ impl LargeTransaction {
         let deleted = keys.iter().filter(|(_, kind)| *kind == LockKind::Delete).count();
         let buffered_deletes =
             self.buffered_in(&chunk).filter(|(_, value)| value.is_none()).count();
-        let read_limit = limit.saturating_add((deleted + buffered_deletes).min(SCAN_PAGE as usize));
+        let read_limit =
+            limit.saturating_add((deleted + buffered_deletes).min(SCAN_PAGE.get() as usize));
         let stored = self.snapshot.scan(chunk.clone(), read_limit).await?;
         let last = stored.last().filter(|_| stored.len() >= read_limit);
         let next_key = last.map(|last| kiva_base::successor(last.key.as_bytes()));

@@ -9,7 +9,8 @@ use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp, successor};
 use super::PessimisticLocks;
 use crate::committer::lock_ttl_ms;
 use crate::error::CommitError;
-use crate::limits::{LOCK_TTL, SCAN_PAGE};
+use crate::knobs::SCAN_PAGE;
+use crate::limits::LOCK_TTL;
 use crate::options::LockWait;
 use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
 use crate::rpc::CallError;
@@ -44,7 +45,7 @@ impl PessimisticLocks {
         let now = self.core.timestamp(&mut self.core.retry_state(scan.timeout)).await?;
         self.for_update_ts = self.for_update_ts.max(now);
         let latest = Snapshot::new(self.core.clone(), now).with_timeout(scan.timeout);
-        let count = scan.limit.min(SCAN_PAGE as usize);
+        let count = scan.limit.min(SCAN_PAGE.get() as usize);
         let keys = latest.scan_keys(scan.rest.clone(), count).await;
         let mut keys = keys.map_err(CommitError::from_read)?;
         let last = keys.last().filter(|_| keys.len() == count);

@@ -8,7 +8,7 @@ use tracing::instrument;
 use super::Transaction;
 use crate::committer::{Committed, Committer};
 use crate::error::CommitError;
-use crate::limits::EARLY_VALIDATION_PAIRS;
+use crate::knobs::EARLY_VALIDATION_PAIRS;
 use crate::options::LockWait;
 use crate::own_writes::{self, PendingWrite};
 use crate::pessimistic_locks::PessimisticLocks;
@@ -121,7 +121,7 @@ impl Transaction {
         if self.writes.is_empty() || (reads.is_none() && self.writes.iter().all(is_mere_lock)) {
             return Ok(None);
         }
-        if let Some(reads) = reads.filter(|reads| reads.len() >= EARLY_VALIDATION_PAIRS) {
+        if let Some(reads) = reads.filter(|reads| EARLY_VALIDATION_PAIRS.is_reached(reads.len())) {
             Box::pin(self.validate_now(reads)).await?;
         }
         let locks = self.locks.as_ref();

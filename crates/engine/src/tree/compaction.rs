@@ -23,7 +23,8 @@ use super::version::run::SortedRun;
 use super::version::version_set::VersionSet;
 use super::version::{Height, TreeVersion};
 use crate::EngineError;
-use crate::limits::{BLOB_REFERENCES_KEPT, BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
+use crate::knobs::BLOB_REFERENCES_MAX;
+use crate::limits::{BLOB_REFERENCES_KEPT_SHARE, COMPACTION_SPACE_SHARE};
 
 /// Replacement of some tables by one run.
 pub(crate) struct Compaction {
@@ -73,10 +74,11 @@ impl Compaction {
         let mut relocated = BTreeSet::new();
         // Gathering the smallest parts keeps the manifest small, and scans local.
         for table in inputs.iter().flat_map(|(_, run)| run.tables()) {
-            if table.blobs.len() > BLOB_REFERENCES_MAX {
+            if BLOB_REFERENCES_MAX.is_exceeded(table.blobs.len()) {
                 let mut blobs = Vec::from_iter(table.blobs.iter().map(|it| (it.1, it.0.id())));
                 blobs.sort_unstable();
-                relocated.extend(blobs.iter().rev().skip(BLOB_REFERENCES_KEPT).map(|it| it.1));
+                let kept = BLOB_REFERENCES_MAX.get() / BLOB_REFERENCES_KEPT_SHARE;
+                relocated.extend(blobs.iter().rev().skip(kept).map(|it| it.1));
             }
         }
         let version = version.clone();

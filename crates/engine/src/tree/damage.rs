@@ -29,7 +29,7 @@ use super::span::{KeySpan, family_of};
 use super::version::lost::{LostSpan, LostSpans};
 use super::version::{Height, TreeFormat, TreeVersion, VersionBuilder};
 use super::{Options, Shared, TreeEngine};
-use crate::limits::LOST_RANGES_PER_TABLE_MAX;
+use crate::knobs::LOST_RANGES_PER_TABLE_MAX;
 use crate::{Cf, LostRange};
 
 impl TreeEngine {
@@ -182,7 +182,8 @@ fn lost_spans(
 ) -> LostSpans {
     let Some(first) = unreadable.first() else { return LostSpans::default() };
     let [above, _] = version.levels_of(&first.start).split(height + 1);
-    let neighbours = unreadable.chunks(unreadable.len().div_ceil(LOST_RANGES_PER_TABLE_MAX));
+    let neighbours = unreadable
+        .chunks(unreadable.len().div_ceil(LOST_RANGES_PER_TABLE_MAX.cap(unreadable.len())));
     let spans = neighbours.filter_map(|some| some.iter().cloned().reduce(KeySpan::union));
     let lost = LostSpans::from_iter(spans.map(|span| LostSpan { span, file }));
     lost.without_keys_of(&Vec::from_iter(above.iter().map(|(_, run)| run.clone())))

@@ -26,7 +26,7 @@ use super::format::legacy::{DescriptorCache, LegacyCache, LegacyTable};
 use super::sharded::Sharded;
 use super::span::KeySpan;
 use super::{Compression, Options};
-use crate::limits::WRITE_BUFFER_BYTES;
+use crate::knobs::WRITE_BUFFER_BYTES;
 use crate::stats::WriteJob;
 
 /// Directory of tables and blob files, within that of the tree.
@@ -231,7 +231,7 @@ impl FrameWriter {
     pub(crate) fn append(&mut self, content: &[u8]) -> Result<FrameHandle> {
         let offset = self.size();
         self.encoder.encode(content, self.guard.id, offset, &mut self.buffer);
-        if self.buffer.len() >= WRITE_BUFFER_BYTES {
+        if WRITE_BUFFER_BYTES.is_reached(self.buffer.len()) {
             let store = &self.guard.store;
             let hurries =
                 self.job == WriteJob::Flush && store.is_flush_late.load(Ordering::Relaxed);

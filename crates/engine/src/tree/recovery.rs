@@ -24,7 +24,7 @@ use super::format::table::Sstable;
 use super::format::table::stats::TableStats;
 use super::version::{TreeFormat, TreeVersion};
 use crate::EngineError;
-use crate::limits::{STARTUP_CHECK_BYTES, TABLE_BYTES_FULL_CHECK};
+use crate::knobs::{STARTUP_CHECK_BYTES, TABLE_BYTES_FULL_CHECK};
 
 /// Tables of a manifest, whose files have been checked.
 pub(super) enum CheckedTables {
@@ -71,7 +71,7 @@ impl CheckedTables {
             }
             other => other,
         };
-        let mut budget = STARTUP_CHECK_BYTES;
+        let mut budget = STARTUP_CHECK_BYTES.get();
         // Ids ascend, so the budget goes to the newest files.
         for (id, file) in content.files.iter().rev() {
             let path = path_of(*id);
@@ -79,9 +79,11 @@ impl CheckedTables {
                 tolerate(wrong, Tolerance::Anything)?;
             } else if file.format == FileFormat::Legacy {
                 tolerate(legacy::check_table(&path, file.checksum), Tolerance::Anything)?;
-            } else if file.size <= TABLE_BYTES_FULL_CHECK.min(budget) {
+            } else if !TABLE_BYTES_FULL_CHECK.is_exceeded(file.size)
+                && !STARTUP_CHECK_BYTES.crossed_if(file.size > budget)
+            {
                 // A tiny file still costs a seek.
-                budget = budget.saturating_sub(file.size.max(TABLE_BYTES_FULL_CHECK / 8));
+                budget = budget.saturating_sub(file.size.max(TABLE_BYTES_FULL_CHECK.get() / 8));
                 tolerate(check_whole(&path, file.checksum), Tolerance::Content)?;
             }
         }

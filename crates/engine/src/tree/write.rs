@@ -30,7 +30,7 @@ use super::span::{KeySpan, stored_key};
 use super::version::TreeFormat;
 use super::version::approximate_size::approximate;
 use super::{SeqNo, Shared};
-use crate::limits::RANGE_DELETE_KEY_WEIGHT;
+use crate::knobs::RANGE_DELETE_KEY_WEIGHT;
 use crate::{Cf, EngineSnapshot, Op, Order, WriteBatch};
 
 /// State of the writers. None of its locks is held while a file is written.
@@ -261,8 +261,8 @@ impl Shared {
         let mut weight = 0;
         while let Some((key, value_len)) = existing.next_key()? {
             keys.push((cf, stored_key(cf, &key).into()));
-            weight += RANGE_DELETE_KEY_WEIGHT.max(value_len as u64);
-            if weight > weight_max {
+            weight += RANGE_DELETE_KEY_WEIGHT.get().max(value_len as u64);
+            if RANGE_DELETE_KEY_WEIGHT.crossed_if(weight > weight_max) {
                 return Ok(None);
             }
         }

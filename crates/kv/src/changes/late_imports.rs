@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use kiva_base::{IgnorePoison, KeyRange, Timestamp};
 
-use crate::limits::LATE_IMPORTS_MAX;
+use crate::knobs::LATE_IMPORTS_MAX;
 
 /// Newest late imports of one store, by commit timestamp.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl LateImports {
         let import = imports.entry(commit_ts).or_insert_with(first);
         import.range = import.range.hull(&range);
         import.written_ts = import.written_ts.max(max_ts);
-        if imports.len() > LATE_IMPORTS_MAX {
+        if LATE_IMPORTS_MAX.is_exceeded(imports.len()) {
             imports.pop_first();
         }
     }

@@ -26,9 +26,8 @@ use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::RegionEvent;
 use kiva_txn::flaw::{self, TxnFlaw};
 
-use crate::limits::{
-    HORIZON_AHEAD_MAX_MS, RECENT_COMMIT_OVERHEAD, RECENT_COMMITS_AGE_MS, RECENT_COMMITS_STEP,
-};
+use crate::knobs::{RECENT_COMMITS_AGE_MS, RECENT_COMMITS_STEP};
+use crate::limits::{HORIZON_AHEAD_MAX_MS, RECENT_COMMIT_OVERHEAD};
 
 /// Region, commit timestamp and stored key of a write record.
 type CommitEntry = (RegionId, Timestamp, Bytes);
@@ -67,7 +66,7 @@ impl RecentCommits {
     /// Indexes the commits of a region for a while from `now` on.
     pub(crate) fn watch(&self, region: RegionId, now: Timestamp) {
         if let Some(region) = self.index().regions.get_mut(&region) {
-            region.watched_until_ms = now.physical_ms() + RECENT_COMMITS_AGE_MS;
+            region.watched_until_ms = now.physical_ms() + RECENT_COMMITS_AGE_MS.get();
         }
     }
 
@@ -99,9 +98,9 @@ impl RecentCommits {
             let index = Some(self.index()).filter(|it| it.covers(region, after))?;
             let rest = index.entries.range((from, Bound::Unbounded));
             let inside = rest.take_while(|entry| entry.0 == region && entry.1 <= until);
-            let step: Vec<_> = inside.take(RECENT_COMMITS_STEP).collect();
+            let step: Vec<_> = RECENT_COMMITS_STEP.take(inside).collect();
             keys.extend(step.iter().map(|it| &it.2).filter(|key| range.contains(key)).cloned());
-            let Some(&last) = step.get(RECENT_COMMITS_STEP - 1) else { return Some(keys) };
+            let Some(&last) = step.get(RECENT_COMMITS_STEP.get() - 1) else { return Some(keys) };
             from = Bound::Excluded(last.clone());
             drop(index);
             if gives_up() {
@@ -157,9 +156,10 @@ impl RecentCommits {
             region.floor = region.floor.max(above_others);
             region.is_synced = true;
         }
-        let oldest_ms = fresh.physical_ms().saturating_sub(RECENT_COMMITS_AGE_MS);
-        let old = index.arrivals.iter().take_while(|entry| entry.1.physical_ms() < oldest_ms);
-        let count = old.take(RECENT_COMMITS_STEP).count();
+        let age_ms = |ts: Timestamp| fresh.physical_ms().saturating_sub(ts.physical_ms());
+        let old =
+            index.arrivals.iter().take_while(|it| RECENT_COMMITS_AGE_MS.is_exceeded(age_ms(it.1)));
+        let count = old.take(RECENT_COMMITS_STEP.get()).count();
         for _ in 0..count {
             index.evict();
         }
@@ -270,7 +270,10 @@ mod tests {
             commit(&recent, at_ms);
         }
         assert_eq!(count(&recent, 20, 23), Some(3));
-        assert_eq!(count(&recent, 10, 10 + RECENT_COMMITS_STEP as u64), Some(RECENT_COMMITS_STEP));
+        assert_eq!(
+            count(&recent, 10, 10 + RECENT_COMMITS_STEP.get() as u64),
+            Some(RECENT_COMMITS_STEP.get())
+        );
         assert_eq!(count(&recent, 10, 9_000), Some(4_990));
         assert_eq!(count(&recent, 20, 20), Some(0));
         let of_others = |until_ms| {
@@ -287,9 +290,9 @@ mod tests {
             commit(&recent, at_ms);
         }
         assert_eq!((count(&recent, 29, 50), count(&recent, 30, 50)), (None, Some(1)));
-        recent.on_timestamp(region(), TERM, ms(41 + RECENT_COMMITS_AGE_MS));
+        recent.on_timestamp(region(), TERM, ms(41 + RECENT_COMMITS_AGE_MS.get()));
         assert_eq!((count(&recent, 39, 50), recent.index().size), (None, 0));
-        commit(&recent, 42 + RECENT_COMMITS_AGE_MS);
+        commit(&recent, 42 + RECENT_COMMITS_AGE_MS.get());
         assert_eq!(recent.index().size, 0, "the feed has gone");
     }
 

@@ -33,10 +33,11 @@ use crate::command::{
     WriteCommand,
 };
 use crate::error::{Error, Refusal};
-use crate::latch::{LatchScope, Latches};
-use crate::limits::{
-    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, SHORT_BATCH_MAX, check_value,
+use crate::knobs::{
+    ATOMIC_BATCH_KEYS_MAX, ATOMIC_BATCH_SIZE_MAX, ATOMIC_SHORT_AGE_MS, SHORT_BATCH_MAX,
 };
+use crate::latch::{LatchScope, Latches};
+use crate::limits::check_value;
 use crate::metrics::{CommandKind, CommandStage};
 use crate::slow_query_log::CommandTimer;
 use crate::txn::lock_of;
@@ -208,7 +209,7 @@ impl AtomicQueues {
         let fitting = queue.iter().take_while(|queued| {
             keys += queued.request.keys().count();
             size += size_of_request(&queued.request);
-            keys <= ATOMIC_BATCH_KEYS_MAX && size <= ATOMIC_BATCH_SIZE_MAX
+            !ATOMIC_BATCH_KEYS_MAX.is_exceeded(keys) && !ATOMIC_BATCH_SIZE_MAX.is_exceeded(size)
         });
         let count = fitting.count().max(1);
         let batch = queue.drain(..count).collect();
@@ -304,9 +305,11 @@ impl WriteCommand for AtomicBatch {
 
     fn is_long(&self) -> bool {
         let is_old = |it: &AtomicCommit| {
-            it.min_commit_ts.physical_ms() > it.start_ts.physical_ms() + ATOMIC_SHORT_AGE_MS
+            ATOMIC_SHORT_AGE_MS.is_exceeded(
+                it.min_commit_ts.physical_ms().saturating_sub(it.start_ts.physical_ms()),
+            )
         };
-        self.requests.len() > SHORT_BATCH_MAX || self.requests.iter().any(is_old)
+        self.requests.len() > SHORT_BATCH_MAX.get() || self.requests.iter().any(is_old)
     }
 
     fn class(&self) -> Option<AdmissionClass> {

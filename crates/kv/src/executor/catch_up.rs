@@ -8,7 +8,8 @@ use kiva_base::{KeyRange, RegionError};
 use kiva_raftstore::read_delegate::PeerInfo;
 
 use super::Executor;
-use crate::limits::{CATCH_UP_PAUSE, CATCH_UP_SILENCE_MAX, CATCH_UP_TIMEOUT, CATCH_UPS_AT_ONCE};
+use crate::knobs::CATCH_UPS_AT_ONCE;
+use crate::limits::{CATCH_UP_PAUSE, CATCH_UP_SILENCE_MAX, CATCH_UP_TIMEOUT};
 
 impl Executor {
     /// Returns true once a replica has applied all that its group has acknowledged so far, and
@@ -30,7 +31,7 @@ impl Executor {
                 has_keys && !current.contains(&identity(peer))
             });
             let expected = current.len() + lagging.len();
-            for peers in lagging.chunks(CATCH_UPS_AT_ONCE) {
+            for peers in lagging.chunks(CATCH_UPS_AT_ONCE.cap(lagging.len()).max(1)) {
                 let results = join_all(peers.iter().map(|peer| self.catch_up(peer))).await;
                 for (peer, _) in peers.iter().zip(results).filter(|(_, is_current)| *is_current) {
                     current.insert(identity(peer));

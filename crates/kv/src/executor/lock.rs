@@ -3,8 +3,8 @@
 use futures_util::TryFutureExt;
 use kiva_api::store::KeyResult;
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Key, KeyError, Moment, Timestamp};
-use kiva_engine::WriteBatch;
+use kiva_base::{EncodedKey, Key, KeyError, Moment, Timestamp};
+use kiva_engine::{Cf, WriteBatch};
 use kiva_txn::reader::MvccReader;
 use kiva_txn::{Outcome, PessimisticLock};
 
@@ -36,6 +36,18 @@ impl Executor {
         let on_error = self.error_handler(ctx, command.kind());
         let timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         self.execute_write(ctx, command, policy, timer).map_err(on_error)
+    }
+
+    /// Returns a transaction that sleeps although its key is free, with nobody left to wake it.
+    /// That is a bug, which the simulator looks for.
+    pub fn forgotten_waiter(&self) -> Option<Timestamp> {
+        let manager = &self.shared.concurrency;
+        let is_free = |key: &EncodedKey| {
+            manager.memory_lock(key).is_none()
+                && matches!(self.router().engine().snapshot().get(Cf::Lock, &key.0), Ok(None))
+        };
+        let mut sleepers = manager.wait_table().sleepers(self.clock().now()).into_iter();
+        sleepers.find(|(_, key)| key.as_ref().is_none_or(is_free)).map(|(txn, _)| txn)
     }
 
     /// Waits in the queue of a key until its lock is released, without taking it. Returns false if

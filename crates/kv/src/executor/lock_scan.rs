@@ -15,7 +15,7 @@ use super::Executor;
 use crate::command::CommandContext;
 use crate::dispatch::Dispatch;
 use crate::error::Error;
-use crate::limits::{LOCK_SCAN_KEYS, LOCK_SCAN_SIZE_MAX};
+use crate::knobs::{LOCK_SCAN_KEYS_FIRST, LOCK_SCAN_KEYS_MAX, LOCK_SCAN_SIZE_MAX};
 use crate::wait_policy::WaitPolicy;
 
 impl Executor {
@@ -41,8 +41,8 @@ impl Executor {
         mut request: LockScan,
         page: &mut LockedPage,
     ) -> Result<KeyResult<()>, Error> {
-        let limit = request.limit.clamp(1, *LOCK_SCAN_KEYS.end());
-        let mut count = *LOCK_SCAN_KEYS.start();
+        let limit = LOCK_SCAN_KEYS_MAX.cap(request.limit).max(1);
+        let mut count = LOCK_SCAN_KEYS_FIRST.get();
         let mut size = 0;
         loop {
             let keys = match self.list_keys(ctx, &request, count).await? {
@@ -72,16 +72,18 @@ impl Executor {
                 page.pairs.push((key.clone(), value));
                 // The client needs the timestamp of each lock, and a page has only one.
                 let is_newer = !locked.conflict_ts.is_zero();
-                if is_newer || page.pairs.len() == limit || size >= LOCK_SCAN_SIZE_MAX {
+                if is_newer || page.pairs.len() == limit || LOCK_SCAN_SIZE_MAX.is_reached(size) {
                     return Ok(Ok(()));
                 }
             }
-            let Some(last) = keys.last().filter(|_| keys.len() == count) else {
+            let Some(last) =
+                keys.last().filter(|_| LOCK_SCAN_KEYS_FIRST.crossed_if(keys.len() == count))
+            else {
                 page.is_finished = true;
                 return Ok(Ok(()));
             };
             request.start = Key(successor(last.as_bytes()));
-            count = (4 * count).min(*LOCK_SCAN_KEYS.end());
+            count = LOCK_SCAN_KEYS_MAX.cap(4 * count);
         }
     }
 

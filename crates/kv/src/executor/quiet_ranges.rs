@@ -14,7 +14,7 @@ use super::Executor;
 use crate::admission::AdmissionClass;
 use crate::command::CommandContext;
 use crate::error::Error;
-use crate::limits::QUIET_RANGES_SIZE_MAX;
+use crate::knobs::QUIET_RANGES_SIZE_MAX;
 
 impl Executor {
     /// Returns the encoded ranges that have no locks, or no changes, up to a timestamp.
@@ -89,7 +89,7 @@ fn within_size(ranges: impl Iterator<Item = KeyRange>) -> RangeSet {
     let mut size = 0;
     let fits = |range: &KeyRange| {
         size += range.start().len() + range.end().len();
-        size <= QUIET_RANGES_SIZE_MAX
+        !QUIET_RANGES_SIZE_MAX.is_exceeded(size)
     };
     ranges.take_while(fits).collect()
 }

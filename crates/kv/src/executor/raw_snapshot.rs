@@ -37,10 +37,9 @@ use crate::admission::AdmissionClass;
 use crate::api_check::ApiCheck;
 use crate::command::{CommandContext, RegionView};
 use crate::error::Error;
+use crate::knobs::LEADER_CHECKS_AT_ONCE;
 use crate::latch::{LatchGuard, LatchScope};
-use crate::limits::{
-    LEADER_CHECKS_AT_ONCE, RAW_SNAPSHOT_PAUSE_MAX, RAW_SNAPSHOT_TTL, RAW_SNAPSHOTS_MAX,
-};
+use crate::limits::{RAW_SNAPSHOT_PAUSE_MAX, RAW_SNAPSHOT_TTL, RAW_SNAPSHOTS_MAX};
 use crate::raw::scan::scan_page;
 
 /// Raw snapshots of a store, by id.
@@ -202,15 +201,12 @@ impl Executor {
         ctx: &CommandContext,
         peers: Vec<Arc<PeerInfo>>,
     ) -> Vec<Arc<PeerInfo>> {
+        let at_once = LEADER_CHECKS_AT_ONCE.cap(peers.len()).max(1);
         let checks = stream::iter(peers).map(|peer| async move {
             let checked = self.shared.with_deadline(ctx, self.check_leader(&peer)).await;
             matches!(checked, Ok(Ok(()))).then_some(peer)
         });
-        checks
-            .buffer_unordered(LEADER_CHECKS_AT_ONCE)
-            .filter_map(std::future::ready)
-            .collect()
-            .await
+        checks.buffer_unordered(at_once).filter_map(std::future::ready).collect().await
     }
 
     async fn check_leader(&self, peer: &PeerInfo) -> Result<(), RegionError> {

@@ -15,10 +15,8 @@ use kiva_txn::WriteVersions;
 use super::{UploadId, Usage};
 use crate::error::{Error, Failure, Refusal};
 use crate::executor::Executor;
-use crate::limits::{
-    IMPORT_CHUNK_BYTES, IMPORT_CHUNK_PAIRS, IMPORT_ENTRY_BYTES, KEY_SIZE_MAX, UPLOADS_MAX,
-    check_value,
-};
+use crate::knobs::{IMPORT_CHUNK_BYTES, IMPORT_CHUNK_PAIRS, IMPORT_ENTRY_BYTES};
+use crate::limits::{KEY_SIZE_MAX, UPLOADS_MAX, check_value};
 
 /// Upload in progress. Dropping it frees its space.
 pub struct Upload {
@@ -74,7 +72,9 @@ impl Upload {
         }
         for (key, value) in pairs {
             self.push(key, value)?;
-            if self.buffer.len() >= IMPORT_CHUNK_PAIRS || self.buffer.size() >= IMPORT_CHUNK_BYTES {
+            if IMPORT_CHUNK_PAIRS.is_reached(self.buffer.len())
+                || IMPORT_CHUNK_BYTES.is_reached(self.buffer.size())
+            {
                 self.flush().await?;
             }
         }
@@ -162,11 +162,11 @@ impl UploadFile {
     /// Divides the chunks into log entries of about equal size.
     pub(super) fn entries(&self) -> Vec<&[Chunk]> {
         let total: usize = self.chunks.iter().map(|chunk| chunk.stored_size).sum();
-        let share = total / total.div_ceil(IMPORT_ENTRY_BYTES).max(1);
+        let share = total / total.div_ceil(IMPORT_ENTRY_BYTES.cap(total).max(1)).max(1);
         let mut size = 0;
         let share_entry = |chunk: &Chunk, next: &Chunk| {
             size += chunk.stored_size;
-            if size >= share || size + next.stored_size > IMPORT_ENTRY_BYTES {
+            if size >= share || size + next.stored_size > IMPORT_ENTRY_BYTES.get() {
                 size = 0;
             }
             size > 0

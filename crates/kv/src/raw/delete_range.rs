@@ -13,7 +13,7 @@ use super::family::family;
 use super::layout::raw_family;
 use crate::command::{Command, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
 use crate::error::Error;
-use crate::limits::{DELETE_RANGE_BYTES_MAX, DELETE_RANGE_KEYS_MAX};
+use crate::knobs::{DELETE_RANGE_BYTES_MAX, DELETE_RANGE_KEYS_MAX};
 use crate::metrics::CommandKind;
 
 impl Command for RawDeleteRange {
@@ -115,7 +115,7 @@ pub(crate) fn delete_chunk(
         _ => Ok(pairs.next_key()?.map(|(key, _)| (key, Bytes::new()))),
     };
     while let Some((key, value)) = next()? {
-        if count == DELETE_RANGE_KEYS_MAX || size > DELETE_RANGE_BYTES_MAX {
+        if DELETE_RANGE_KEYS_MAX.is_reached(count) || DELETE_RANGE_BYTES_MAX.is_exceeded(size) {
             delete(first, &key);
             return Ok(KeyRange::new(key, range.end().clone()));
         }

@@ -14,7 +14,7 @@ use crate::command::{
     Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
 };
 use crate::error::{Error, Refusal};
-use crate::limits::SHORT_BATCH_MAX;
+use crate::knobs::SHORT_BATCH_MAX;
 use crate::metrics::CommandKind;
 
 impl Command for RawGet {
@@ -64,7 +64,7 @@ impl Command for RawBatchGet {
 
 impl ReadCommand for RawBatchGet {
     fn is_long(&self) -> bool {
-        self.keys.len() > SHORT_BATCH_MAX
+        self.keys.len() > SHORT_BATCH_MAX.get()
     }
 
     fn stats(pairs: &Vec<RawPair>) -> ReadStats {

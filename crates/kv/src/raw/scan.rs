@@ -18,7 +18,7 @@ use crate::command::{
     Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
 };
 use crate::error::{Error, Refusal};
-use crate::limits::{RAW_SNAPSHOT_PAGE_SIZE, SHORT_BATCH_MAX};
+use crate::knobs::{RAW_SNAPSHOT_PAGE_SIZE, SHORT_BATCH_MAX};
 use crate::metrics::CommandKind;
 
 impl Command for RawScan {
@@ -41,7 +41,7 @@ impl Command for RawScan {
 
 impl ReadCommand for RawScan {
     fn is_long(&self) -> bool {
-        self.limit > SHORT_BATCH_MAX
+        self.limit > SHORT_BATCH_MAX.get()
     }
 
     fn class(&self) -> AdmissionClass {
@@ -180,7 +180,7 @@ pub(crate) fn scan_page(
         return Ok(pairs);
     }
     let mut stored = view.raw_pairs(StoredScan::new(cf, &range));
-    while size < RAW_SNAPSHOT_PAGE_SIZE
+    while !RAW_SNAPSHOT_PAGE_SIZE.is_reached(size)
         && let Some((key, bytes)) = stored.next()?
     {
         let record = RawValue::decode(view.api, &bytes)?;

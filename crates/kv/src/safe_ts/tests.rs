@@ -80,7 +80,7 @@ fn the_oldest_lock_is_never_reported_too_young() {
     let mut exact = 0;
     for clock in 1..20_000 {
         // Twice as many keys as are tracked; most transactions are short.
-        let key = random(2 * OLDEST_LOCKS_MAX as u64);
+        let key = random(2 * OLDEST_LOCKS_MAX.get() as u64);
         if random(100) < 45 {
             region.lock(key, clock - random(clock.min(500)), LockKind::Put);
         } else {
@@ -90,7 +90,7 @@ fn the_oldest_lock_is_never_reported_too_young() {
         }
         if clock % 1_000 == 0 {
             // All transactions end now and then.
-            for key in 0..2 * OLDEST_LOCKS_MAX as u64 + 4 {
+            for key in 0..2 * OLDEST_LOCKS_MAX.get() as u64 + 4 {
                 region.release(key);
             }
         }
@@ -116,11 +116,11 @@ fn the_oldest_lock_is_never_reported_too_young() {
 fn more_locks_than_are_tracked_are_scanned_again() {
     let mut region = Region::known();
     assert_eq!(region.locks.oldest(), Timestamp::MAX);
-    let count = 3 * OLDEST_LOCKS_MAX as u64;
+    let count = 3 * OLDEST_LOCKS_MAX.get() as u64;
     for start in 1..=count {
         region.lock(start, start, LockKind::Delete);
     }
-    assert!(region.locks.known.len() <= OLDEST_LOCKS_MAX);
+    assert!(region.locks.known.len() <= OLDEST_LOCKS_MAX.get());
     for start in 1..=count {
         assert!(region.locks.oldest() <= Timestamp(start));
         region.release(start);

@@ -6,7 +6,8 @@ use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::WaitFor;
 use kiva_base::{Moment, Timestamp};
 
-use crate::limits::{POLL_INTERVAL_MAX, POLLS_MAX};
+use crate::knobs::POLLS_MAX;
+use crate::limits::POLL_INTERVAL_MAX;
 
 /// Recent refusals, by the refused transaction and the holder of the lock.
 #[derive(Default)]
@@ -23,7 +24,7 @@ impl LockPolls {
         let is_repeated = self.0.contains_key(&(txn, holder));
         self.0.insert((txn, holder), LockPoll { refused_at: now, is_repeated });
         // The transactions of a deadlock are soon the oldest.
-        if self.0.len() > POLLS_MAX {
+        if POLLS_MAX.is_exceeded(self.0.len()) {
             self.0.pop_last();
         }
     }
@@ -44,8 +45,8 @@ mod tests {
     fn the_oldest_repeated_polls_count_until_they_stop() {
         let mut polls = LockPolls::default();
         let now = Moment::default();
-        for expected in [0, POLLS_MAX] {
-            for txn in (1..2 * POLLS_MAX as u64).rev() {
+        for expected in [0, POLLS_MAX.get()] {
+            for txn in (1..2 * POLLS_MAX.get() as u64).rev() {
                 polls.on_refused(Timestamp(txn), Timestamp::ZERO, now);
             }
             assert_eq!(polls.edges(now).len(), expected);

@@ -35,7 +35,8 @@ use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::WaitFor;
 use kiva_base::{Key, KeyRange, Moment, Timestamp};
 
-use crate::limits::{LOCK_WAIT_MAX, RESERVATIONS_SIZE_MAX};
+use crate::knobs::RESERVATIONS_SIZE_MAX;
+use crate::limits::LOCK_WAIT_MAX;
 
 /// Memory of a reservation and of each of its ranges in bytes, besides the keys.
 const OVERHEAD: usize = 128;
@@ -129,6 +130,10 @@ impl Reservations {
         self.by_age.is_empty()
     }
 
+    pub(super) fn contains(&self, age: Timestamp) -> bool {
+        self.by_age.contains_key(&age)
+    }
+
     pub(super) fn remove_expired(&mut self, now: Moment) {
         for (age, expired) in self.by_age.extract_if(.., |_, it| it.expires <= now) {
             self.size -= expired.footprint.size;
@@ -146,7 +151,7 @@ impl Reservations {
     ) -> Turn<RivalReservation> {
         let own = self.by_age.get(&age).map_or(0, |own| own.footprint.size);
         let size = self.size - own + footprint.size;
-        if size > RESERVATIONS_SIZE_MAX {
+        if RESERVATIONS_SIZE_MAX.is_exceeded(size) {
             return Turn::Declined;
         }
         self.size = size;

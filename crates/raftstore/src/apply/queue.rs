@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use kiva_engine::Health;
 
-use crate::limits::APPLY_HEALTH_CHECK_BYTES;
+use crate::knobs::APPLY_HEALTH_CHECK_BYTES;
 use crate::message::{ApplyMsg, BackgroundTask};
 
 /// Queue of engine work, in order.
@@ -53,7 +53,7 @@ impl ApplyQueue {
             let is_full = |message: &ApplyMsg| {
                 let is_first = size == 0;
                 size += size_of(message).max(1);
-                !is_first && size > APPLY_HEALTH_CHECK_BYTES
+                !is_first && APPLY_HEALTH_CHECK_BYTES.is_exceeded(size)
             };
             if let Some(end) = messages.iter().position(is_full) {
                 let rest = messages.split_off(end);
@@ -68,7 +68,7 @@ fn size_of(message: &ApplyMsg) -> usize {
     match message {
         ApplyMsg::Entries { entries, .. } => entries.size(),
         // It causes a flush, however small it is.
-        ApplyMsg::Patch(..) => APPLY_HEALTH_CHECK_BYTES,
+        ApplyMsg::Patch(..) => APPLY_HEALTH_CHECK_BYTES.get(),
         _ => 0,
     }
 }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_large_batch_is_applied_in_parts_and_in_order() {
-        let half = APPLY_HEALTH_CHECK_BYTES / 2;
+        let half = APPLY_HEALTH_CHECK_BYTES.get() / 2;
         let mut queue = ApplyQueue::default();
         let last = ApplyMsg::Remove(RegionId::new(4).expect("not zero"));
         queue.push(vec![entries(1, half), entries(2, half + 1), entries(3, 9), last], vec![]);

@@ -15,9 +15,8 @@ use kiva_raftlog::Log;
 
 use super::PeerFsm;
 use crate::command::LogCommand;
-use crate::limits::{
-    COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS, UNSYNCED_SENDERS_MAX,
-};
+use crate::knobs::{COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN};
+use crate::limits::{LAG_SHARE, LOG_RETENTION_TICKS, UNSYNCED_SENDERS_MAX};
 use crate::message::{BackgroundTask, Outbox};
 use crate::options::Options;
 use crate::transport::Content;
@@ -125,8 +124,11 @@ impl PeerFsm {
             .filter(|matched| !self.is_too_far_behind(*matched, applied, log, options))
             .fold(applied, Ord::min);
         let upto = slowest.max(Index(applied.0.saturating_sub(entries_max)));
-        if upto.since(truncated) < options.log_entries_max.min(COMPACT_ENTRIES_MIN)
-            && !log.region(self.region).exceeds(truncated, upto, COMPACT_BYTES_MIN)
+        let count = upto.since(truncated);
+        let is_large = || log.region(self.region).exceeds(truncated, upto, COMPACT_BYTES_MIN.get());
+        if count < options.log_entries_max
+            && !COMPACT_ENTRIES_MIN.is_reached(count)
+            && !COMPACT_BYTES_MIN.crossed_if(is_large())
         {
             return;
         }

@@ -18,7 +18,7 @@ use kiva_raft::{Body, Index, Message};
 
 use super::PeerFsm;
 use crate::flaw::StoreFlaw;
-use crate::limits::PENDING_READ_INDEX_MAX;
+use crate::knobs::PENDING_READ_INDEX_MAX;
 use crate::observer::{RegionEvent, RegionObserver};
 use crate::proposal::{ProposalError, WriteProposal};
 
@@ -82,7 +82,7 @@ impl PeerFsm {
         self.follower_reads.read_ts = self.follower_reads.read_ts.max(read_ts);
         if self.follower_reads.last_async_commit <= self.hot.state.applied.index {
             self.step(from, epoch, message);
-        } else if self.follower_reads.delayed.len() < PENDING_READ_INDEX_MAX {
+        } else if !PENDING_READ_INDEX_MAX.is_reached(self.follower_reads.delayed.len()) {
             // Above the limit the request is dropped: the follower retries.
             self.follower_reads.delayed.push((
                 self.follower_reads.last_async_commit,

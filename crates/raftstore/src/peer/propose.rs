@@ -10,7 +10,8 @@ use super::follower_read::{self, encode_read_context};
 use super::{PeerFsm, PeerReads, ReadWaiter, UnconfirmedReads};
 use crate::command::{ChangePeers, LogCommand, PeerChange, WriteEntryBuilder};
 use crate::flaw::StoreFlaw;
-use crate::limits::{BATCHED_WRITES_MAX, TRANSFER_WAIT_TICKS_MAX};
+use crate::knobs::BATCHED_WRITES_MAX;
+use crate::limits::TRANSFER_WAIT_TICKS_MAX;
 use crate::merge::{self, apply_merge_step, check_can_change_members};
 use crate::message::{AdminCommand, AdminRequest, ReadIndexRequest};
 use crate::proposal::{Completion, Completions, WriteProposal};
@@ -85,8 +86,8 @@ impl PeerFsm {
             let (batch, completion) = first.into_parts();
             let mut entry = WriteEntryBuilder::new(version, batch);
             let mut completions = smallvec![completion];
-            while let Some(next) =
-                writes.next_if(|next| entry.size() + next.batch.size() <= BATCHED_WRITES_MAX)
+            while let Some(next) = writes
+                .next_if(|next| !BATCHED_WRITES_MAX.is_exceeded(entry.size() + next.batch.size()))
             {
                 entry.push(next.batch.as_bytes());
                 has_async_commit |= next.min_commit_ts.is_some();

@@ -8,9 +8,8 @@ use kiva_engine::{Cf, LostRange};
 use super::PeerFsm;
 use super::committed::IngestPhase;
 use crate::consistency_check::ConsistencyMsg;
-use crate::limits::{
-    DAMAGE_REPORT_TIMEOUTS, PATCH_BYTES, PATCH_RETRY_TIMEOUTS_MAX, PATCH_WAIT_TIMEOUTS_MAX,
-};
+use crate::knobs::PATCH_BYTES;
+use crate::limits::{DAMAGE_REPORT_TIMEOUTS, PATCH_RETRY_TIMEOUTS_MAX, PATCH_WAIT_TIMEOUTS_MAX};
 use crate::message::{ApplyMsg, BackgroundTask, DuePatch, Outbox};
 use crate::meta::load_cluster_version;
 use crate::options::Options;
@@ -195,7 +194,7 @@ impl PeerFsm {
         let mut size = 0;
         let fits = |range: &&(Cf, KeyRange)| {
             size += PatchRequest::size_of(range);
-            size <= PATCH_BYTES
+            size <= PATCH_BYTES.get()
         };
         let ranges = repair.lost.iter().take_while(fits).cloned().collect();
         let request = PatchRequest { id: repair.id, gc_watermark: self.gc_watermark.get(), ranges };

@@ -7,7 +7,7 @@ use kiva_raftlog::RegionLog;
 
 use crate::command::LogCommand;
 use crate::flashback::apply_flashback_step;
-use crate::limits::APPLY_BATCH_MAX;
+use crate::knobs::APPLY_BATCH_MAX;
 use crate::membership::apply_membership_change;
 use crate::merge::apply_merge_step;
 use crate::meta::RegionRecord;
@@ -42,7 +42,7 @@ pub fn replay(
     let end = last_entry(log, applied).index.next();
     while next < end {
         // One at a time, so that an unreadable entry costs none before it.
-        let Ok(entries) = log.entries(next, next.next(), APPLY_BATCH_MAX) else {
+        let Ok(entries) = log.entries(next, next.next(), APPLY_BATCH_MAX.get()) else {
             let region_id = log.id().get();
             tracing::warn!(
                 region_id,

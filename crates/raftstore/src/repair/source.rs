@@ -4,7 +4,8 @@ use kiva_base::{KeyRange, RangeSet, RegionId, Timestamp};
 use kiva_engine::{Cf, Engine, EngineSnapshot, WriteBatch};
 
 use super::{Patch, PatchRequest, RepairMsg, divided_records, widen};
-use crate::limits::{PATCH_BYTES, PATCH_BYTES_MAX, PATCH_GC_MARGIN_MS};
+use crate::knobs::PATCH_BYTES;
+use crate::limits::{PATCH_BYTES_MAX, PATCH_GC_MARGIN_MS};
 use crate::meta;
 
 /// Returns the first readable parts of the requested ranges, or that there are none. Returns `None`
@@ -33,7 +34,7 @@ pub(crate) fn answer(
         let lost = lost.iter().filter(|it| it.cf == cf).map(|it| widen(cf, &it.range, collected));
         for range in wanted.without(&lost.collect()).within(&record.region.range).ranges() {
             has_copy = true;
-            if builder.batch.size() < PATCH_BYTES {
+            if builder.batch.size() < PATCH_BYTES.get() {
                 builder.add(cf, range);
             }
         }
@@ -63,7 +64,7 @@ impl PatchBuilder<'_> {
             let Ok(next) = stored.next() else { return };
             let Some((key, value)) = next else { break range.clone() };
             let size = self.batch.size() + pairs.size();
-            if size >= PATCH_BYTES {
+            if PATCH_BYTES.is_reached(size) {
                 let records = divided_records(cf, &key, self.collected);
                 let end = records.as_ref().map_or(&key, KeyRange::start);
                 if let Some((covered, _)) = range.split_at(end).filter(|_| *end > last) {

@@ -6,7 +6,7 @@ use kiva_base::{RegionId, Timestamp};
 use kiva_raft::EntryId;
 
 use super::{LogPosition, RollCallMsg, SharedSafeTs};
-use crate::limits::ROLL_CALL_REGIONS_MAX;
+use crate::knobs::ROLL_CALL_REGIONS_MAX;
 
 /// Latest change of each follower, numbered in order.
 ///
@@ -32,7 +32,7 @@ impl FollowerLog {
         self.woken += usize::from(last.is_none());
         self.woken -= usize::from(before.is_some_and(|(_, last)| last.is_none()));
         // A new log is copied from its start, and so need not tell who has woken.
-        let is_bloated = self.woken > ROLL_CALL_REGIONS_MAX.max(self.changes.len() / 2);
+        let is_bloated = self.woken > ROLL_CALL_REGIONS_MAX.get().max(self.changes.len() / 2);
         if self.end.log == 0 || is_bloated {
             *last_id += 1;
             self.end.log = *last_id;
@@ -46,7 +46,7 @@ impl FollowerLog {
     pub(super) fn answer(&self, id: u64, known: LogPosition) -> RollCallMsg {
         let after = if self.end.includes(known) { known.version } else { 0 };
         let mut rest = self.changes.range(after + 1..);
-        let changes = rest.by_ref().take(ROLL_CALL_REGIONS_MAX).map(|(_, change)| *change);
+        let changes = ROLL_CALL_REGIONS_MAX.take(rest.by_ref()).map(|(_, change)| *change);
         let changes = changes.collect();
         let next = rest.next().map(|(version, _)| *version);
         let until = LogPosition { version: next.map_or(self.end.version, |it| it - 1), ..self.end };

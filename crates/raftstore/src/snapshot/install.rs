@@ -15,7 +15,7 @@ use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Op, Order, WriteBatch
 
 use super::REPLICATED_CFS;
 use super::dir::ReceivedSnapshot;
-use crate::limits::SNAPSHOT_BATCH_MAX;
+use crate::knobs::SNAPSHOT_BATCH_MAX;
 
 /// Method by which a change was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,10 +117,11 @@ fn write(
     let new_bytes = snapshot.map_or(0, |snapshot| snapshot.totals().bytes as usize);
     // Pairs that were staged are in tables already.
     if staged.is_none()
-        && let Some(budget) = SNAPSHOT_BATCH_MAX.checked_sub(new_bytes)
-        && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)
-            // An ingestion needs no old key, and makes a lost range readable again.
-            .or_else(|error| if error.is_unreadable() { Ok(None) } else { Err(error) })?
+        && !SNAPSHOT_BATCH_MAX.is_exceeded(new_bytes)
+        && let Some(mut batch) =
+            delete_existing(&*engine.snapshot(), &replaced, SNAPSHOT_BATCH_MAX.get() - new_bytes)
+                // An ingestion needs no old key, and makes a lost range readable again.
+                .or_else(|error| if error.is_unreadable() { Ok(None) } else { Err(error) })?
     {
         add_all(file, local, |cf, key, value| {
             match value {

@@ -13,7 +13,8 @@ use super::chunk::{Chunk, ChunkError, ChunkKind, ChunkTotals};
 use super::dir::{ReceiveSlot, ReceivedSnapshot, SnapshotDir, complete_name, partial_name};
 use super::reader::PayloadDecoder;
 use super::{SnapshotId, SnapshotMeta, space};
-use crate::limits::{SNAPSHOT_SYNC_BYTES, SNAPSHOT_TIMEOUT};
+use crate::knobs::SNAPSHOT_SYNC_BYTES;
+use crate::limits::SNAPSHOT_TIMEOUT;
 
 /// Result of the first chunk.
 #[derive(Debug)]
@@ -248,7 +249,7 @@ impl SnapshotReceiver {
             ChunkKind::Head => Err(ReceiveError::TotalsMismatch { id }),
             ChunkKind::Pairs => {
                 self.write(&chunk)?;
-                if self.written - self.synced >= SNAPSHOT_SYNC_BYTES {
+                if SNAPSHOT_SYNC_BYTES.is_reached(self.written - self.synced) {
                     self.sync()?;
                     // Other writers use the disk too, and the announced size was an estimate.
                     self.dir.check_space(&self.meta, self.written)?;

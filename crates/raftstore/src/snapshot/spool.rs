@@ -11,7 +11,7 @@ use kiva_raftlog::disk::{Disk, DiskFile, FileName, OpenMode};
 
 use super::reader::{ChunkReadError, read_at};
 use super::{Chunk, SnapshotBuilder, SnapshotDir};
-use crate::limits::SNAPSHOT_SPOOL_MAX;
+use crate::knobs::SNAPSHOT_SPOOL_MAX;
 
 /// Source of a snapshot's chunks: those in the file, then `unwritten`, then the builder's.
 pub struct SnapshotSpool {
@@ -32,7 +32,7 @@ impl SnapshotSpool {
     /// Wraps a builder. Nothing is written before [`read_ahead`](Self::read_ahead).
     pub fn new(builder: SnapshotBuilder, dir: &SnapshotDir) -> Self {
         Self {
-            may_spool: builder.meta().size <= SNAPSHOT_SPOOL_MAX,
+            may_spool: !SNAPSHOT_SPOOL_MAX.is_exceeded(builder.meta().size),
             builder: Some(builder),
             disk: dir.shared.disk.clone(),
             name: dir.next_spool_name(),
@@ -84,7 +84,7 @@ impl SnapshotSpool {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.write_offset + bytes.len() as u64;
         let space = self.disk.space()?;
-        if end > SNAPSHOT_SPOOL_MAX {
+        if SNAPSHOT_SPOOL_MAX.is_exceeded(end) {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         if space.free < 2 * space.low_watermark() {

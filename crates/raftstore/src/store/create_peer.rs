@@ -15,7 +15,7 @@ use kiva_raft::Body;
 
 use super::StoreLoop;
 use crate::flaw::StoreFlaw;
-use crate::limits::EARLY_MESSAGE_REGIONS_MAX;
+use crate::knobs::EARLY_MESSAGE_REGIONS_MAX;
 use crate::message::{AfterSync, BackgroundTask, CreatePeer, StoreMsg};
 use crate::meta::{ApplyState, INITIAL_ENTRY, RegionRecord};
 use crate::transport::{Content, Envelope};
@@ -119,7 +119,7 @@ impl StoreLoop {
             if matches!(message.body, Body::Snapshot(_)));
         if !is_snapshot {
             let early_messages = &mut self.pending_peers.early_messages;
-            if early_messages.len() >= EARLY_MESSAGE_REGIONS_MAX
+            if EARLY_MESSAGE_REGIONS_MAX.is_reached(early_messages.len())
                 && !early_messages.contains_key(&region)
             {
                 // Most of these peers are never created here. The senders retry.

@@ -7,7 +7,7 @@ use kiva_base::{Peer, RegionId, StoreId};
 use super::{Coordinator, OperatorView, SchedulingContext};
 use crate::check;
 use crate::cluster::ClusterView;
-use crate::limits::PATROL_REGIONS_MAX;
+use crate::knobs::PATROL_REGIONS_MAX;
 use crate::operator::{
     Instruction, Operator, OperatorOrigin, OperatorPlan, OperatorStatus, ScatterTarget,
 };
@@ -77,7 +77,7 @@ impl Coordinator {
         out: &mut Vec<Instruction>,
     ) {
         let waiting = self.scatter_queue.keys().filter(|it| !self.running.contains_key(it));
-        for region in Vec::from_iter(waiting.copied().take(PATROL_REGIONS_MAX)) {
+        for region in Vec::from_iter(waiting.copied().take(PATROL_REGIONS_MAX.get())) {
             if self.continue_scatter(region, context) {
                 self.instruct(region, context, out);
             }

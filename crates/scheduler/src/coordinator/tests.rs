@@ -203,16 +203,16 @@ fn without_an_id_for_a_peer_the_next_patrol_tries_again() {
 
 #[test]
 fn a_patrol_covers_all_regions_page_by_page() {
-    let mut world = World::new(PATROL_REGIONS_MAX as u64 + 5);
+    let mut world = World::new(PATROL_REGIONS_MAX.get() as u64 + 5);
     world.patrol();
-    assert_eq!(world.coordinator.patrol_from, RegionId::new(PATROL_REGIONS_MAX as u64 + 1));
+    assert_eq!(world.coordinator.patrol_from, RegionId::new(PATROL_REGIONS_MAX.get() as u64 + 1));
     world.patrol();
     assert_eq!(world.coordinator.patrol_from, None);
 }
 
 #[test]
 fn a_store_sheds_its_leaders_before_the_patrol_reaches_them() {
-    let count = 2 * PATROL_REGIONS_MAX as u64;
+    let count = 2 * PATROL_REGIONS_MAX.get() as u64;
     let mut world = World::with_peers(count, 3);
     let id = RegionId::new(count).unwrap();
     let last = RegionHeartbeat::clone(world.regions.by_id(id).unwrap());

@@ -7,7 +7,7 @@ use kiva_base::{EncodedKey, KeyRange, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, WriteBatch};
 
 use super::{GcDecision, KeyGc};
-use crate::limits::{GC_BYTES_MAX, GC_RECORDS_MAX, STEPS_BEFORE_SEEK};
+use crate::knobs::{GC_BYTES_MAX, GC_RECORDS_MAX, STEPS_BEFORE_SEEK};
 use crate::outcome::TxnError;
 use crate::reader::split_record_key;
 use crate::write::{Write, WriteKind};
@@ -84,18 +84,18 @@ pub fn gc_range(
                 break true;
             }
             let next = EncodedKey(stored.slice(..encoded_key.len()));
-            if gc.records >= GC_RECORDS_MAX || scanned_bytes > GC_BYTES_MAX {
+            if GC_RECORDS_MAX.is_reached(gc.records) || GC_BYTES_MAX.is_exceeded(scanned_bytes) {
                 remaining = Some(continue_at(next.0, None));
                 break true;
             }
             gc.finish(mem::replace(&mut key, KeyGcState::new(next, safe_point)));
-        } else if gc.records >= GC_RECORDS_MAX {
+        } else if GC_RECORDS_MAX.is_reached(gc.records) {
             remaining = Some(continue_at(stored, Some(key.encoded_key.clone())));
             break false;
         }
         gc.decide(&mut key, commit_ts, &write);
         // A hot key has far more versions above the safe point than below it.
-        if key.retained == STEPS_BEFORE_SEEK && commit_ts > safe_point {
+        if key.retained == STEPS_BEFORE_SEEK.get() && commit_ts > safe_point {
             let older = from(key.encoded_key.append_ts(safe_point).into());
             iter = view.iter_uncached(Cf::Write, &older);
         }

@@ -10,7 +10,7 @@ use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::cursor::Cursor;
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::STEPS_BEFORE_SEEK;
+use crate::knobs::STEPS_BEFORE_SEEK;
 use crate::long_values::LongValues;
 use crate::outcome::{KeyResult, TxnError};
 use crate::read_rules::{Isolation, LockCheck, ReadRules};
@@ -315,7 +315,7 @@ impl<'a> Scanner<'a> {
     /// cheaper.
     fn newest_data_reverse(&mut self) -> Result<Option<Write>, TxnError> {
         let mut newest = None;
-        for _ in 0..STEPS_BEFORE_SEEK {
+        for _ in STEPS_BEFORE_SEEK.rounds() {
             match self.record()? {
                 Some((commit_ts, write)) if commit_ts <= self.mode.version => {
                     if write.is_data() {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::limits::{DEAD_STEPS_MAX, IDLE_DELAY, IDLE_FLUSH_INTERVAL, IDLE_MEMTABLE_SHARE};
+use crate::knobs::DEAD_STEPS_MAX;
+use crate::limits::{IDLE_DELAY, IDLE_FLUSH_INTERVAL, IDLE_MEMTABLE_SHARE};
 use crate::tree::Shared;
 use crate::tree::compaction::CompactionOutcome;
 use crate::tree::compaction::dead_data::EngineLoad;
@@ -79,7 +80,7 @@ impl Shared {
         while let Some(span) = reports.take_dead_stretch() {
             // Without space it is left until scans have paid for it again.
             if self.compact_span(span.clone(), SpanScope::Exact)? == CompactionOutcome::Blocked {
-                reports.on_dead_stretch(span, DEAD_STEPS_MAX);
+                reports.on_dead_stretch(span, DEAD_STEPS_MAX.get());
                 return Ok(CompactionOutcome::Blocked);
             }
         }

@@ -43,9 +43,11 @@ impl TreeEngine {
     }
 
     /// Runs the background work of a stepped engine until there is none, as an idle one does.
+    /// Reported scans count as repeated often enough to pay for their compactions.
     pub fn settle(&self) -> Result<()> {
         let shared = &self.shared;
         shared.flush()?;
+        shared.store.reports.make_stretches_due();
         loop {
             let generation = shared.background.generation();
             self.step(TreeStep::ServeReports)?;

@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 
 use super::Compaction;
 use super::picker::CompactionPicker;
-use crate::limits::{
-    CHEAP_FILE_TABLES_MAX, GARBAGE_SHARE_CHEAP, GC_BATCH_FILES_MAX, GC_BATCH_SHARE, PICK_CANDIDATES,
-};
+use crate::knobs::{GC_BATCH_FILES_MAX, PICK_CANDIDATES};
+use crate::limits::{CHEAP_FILE_TABLES_MAX, GARBAGE_SHARE_CHEAP, GC_BATCH_SHARE};
 use crate::tree::version::file_usage::UsedFile;
 
 impl CompactionPicker<'_> {
@@ -26,7 +25,7 @@ impl CompactionPicker<'_> {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         let mut live_bytes = 0;
-        for used in files.take(GC_BATCH_FILES_MAX) {
+        for used in GC_BATCH_FILES_MAX.take(files) {
             let is_cheap =
                 used.tables <= CHEAP_FILE_TABLES_MAX && used.garbage_bytes() >= garbage_min;
             if !is_due && !is_cheap {
@@ -43,7 +42,7 @@ impl CompactionPicker<'_> {
             }
         }
         let ids = BTreeSet::from_iter(batch.iter().map(|used| used.file.id()));
-        batch.iter().take(PICK_CANDIDATES).find_map(|used| self.pick_user(used, &ids))
+        batch.iter().take(PICK_CANDIDATES.get()).find_map(|used| self.pick_user(used, &ids))
     }
 
     /// Picks a table that uses a file, to be rewritten without any file of the batch.
@@ -55,7 +54,7 @@ impl CompactionPicker<'_> {
         for (height, run) in version.families.iter().flat_map(|levels| &levels.0) {
             let tables = run.overlapping(span);
             let users = tables.filter(|it| it.uses_file(id));
-            for table in users.take(PICK_CANDIDATES) {
+            for table in users.take(PICK_CANDIDATES.get()) {
                 let mut job = Compaction::rewrite(version, *height, table);
                 if self.is_free(&job) {
                     // Values of the whole batch move now, or the table would be rewritten once for

@@ -12,10 +12,10 @@
 use std::sync::Arc;
 
 use super::{Compaction, CompactionKind, run_of, span_of};
+use crate::knobs::{L0_RUNS_TRIGGER, L0_RUNS_URGENT, LEVEL_RATIO, PICK_CANDIDATES};
 use crate::limits::{
     DEBT_MEMTABLES_MIN, GARBAGE_SHARE_TARGET, GARBAGE_SHARE_URGENT, L0_OVERLAP_FACTOR,
-    L0_RUNS_SLOWDOWN, L0_RUNS_TRIGGER, L0_RUNS_URGENT, LEVEL_RATIO, PICK_CANDIDATES,
-    POINTER_LEVEL_FACTOR, PRESSURE_URGENT,
+    L0_RUNS_SLOWDOWN, POINTER_LEVEL_FACTOR, PRESSURE_URGENT,
 };
 use crate::tree::Options;
 use crate::tree::format::table::TableTotals;
@@ -51,10 +51,10 @@ impl CompactionBacklog {
         // cause full pressure.
         let debt_max =
             (last_bytes / 2).max(options.memtable_bytes.saturating_mul(DEBT_MEMTABLES_MIN));
-        let runs = versions.current.l0_runs().saturating_sub(L0_RUNS_TRIGGER);
+        let runs = versions.current.l0_runs().saturating_sub(L0_RUNS_TRIGGER.get());
         // Runs up to the trigger are normal. The pressure is full where the slowdown begins, so
         // flow control acts before that.
-        let l0_pressure = runs as f64 / (L0_RUNS_SLOWDOWN - L0_RUNS_TRIGGER) as f64;
+        let l0_pressure = runs as f64 / (L0_RUNS_SLOWDOWN - L0_RUNS_TRIGGER.get()) as f64;
         let pressure = l0_pressure.max(debt_bytes as f64 / debt_max as f64).min(1.0);
         // Garbage slows no writer: the more there is, the cheaper it is to collect.
         let garbage = (versions.usage.garbage_share() - GARBAGE_SHARE_TARGET)
@@ -115,14 +115,17 @@ impl<'a> CompactionPicker<'a> {
         let mut due = vec![(garbage, DueCompaction::Garbage)];
         for (family, levels) in self.versions.current.families.iter().enumerate() {
             let runs = levels.l0().len();
-            if runs >= L0_RUNS_URGENT {
+            if L0_RUNS_URGENT.is_reached(runs) {
                 due.push((f64::INFINITY, DueCompaction::Level(family, L0)));
-            } else if runs >= L0_RUNS_TRIGGER {
-                due.push((runs as f64 / L0_RUNS_TRIGGER as f64, DueCompaction::Level(family, L0)));
+            } else if L0_RUNS_TRIGGER.is_reached(runs) {
+                due.push((
+                    runs as f64 / L0_RUNS_TRIGGER.get() as f64,
+                    DueCompaction::Level(family, L0),
+                ));
             }
             for height in 1..L0 {
                 let bytes = data_bytes(levels, height);
-                if bytes > target_bytes(levels, height) {
+                if LEVEL_RATIO.crossed_if(bytes > target_bytes(levels, height)) {
                     // Relative to the actual size of the next level: the cheapest comes first.
                     let share = data_bytes(levels, height - 1) / ratio(levels, height) + 1;
                     due.push((bytes as f64 / share as f64, DueCompaction::Level(family, height)));
@@ -142,7 +145,7 @@ impl<'a> CompactionPicker<'a> {
             return None;
         }
         let first = below.first().map_or(0, |(height, _)| *height);
-        let is_urgent = l0.len() >= L0_RUNS_URGENT;
+        let is_urgent = l0.len() >= L0_RUNS_URGENT.get();
         let has_free_level = first + 1 < L0;
         // As many of the oldest runs as fit on the disk. A newer run must not pass an older one,
         // whose entries would then hide its own.
@@ -188,7 +191,7 @@ impl<'a> CompactionPicker<'a> {
         let cursor = self.versions.cursors.get(&(family, height)).map_or(&[][..], |key| key);
         // The picks go round the level, so that every key range has its turn.
         let tables = run.tables_from(cursor).chain(run.tables());
-        let mut candidates = Vec::from_iter(tables.take(PICK_CANDIDATES.min(run.count)));
+        let mut candidates = Vec::from_iter(tables.take(PICK_CANDIDATES.cap(run.count)));
         // Overlapped bytes are rewritten without moving down, so they are the price.
         candidates.sort_by_cached_key(|table| {
             let overlapped = below.iter().flat_map(|run| run.overlapping(&table.span));
@@ -262,7 +265,7 @@ fn ratio(levels: &Levels, height: Height) -> u64 {
     let is_cheap = levels
         .run(0)
         .is_some_and(|it| it.totals.blob_bytes > POINTER_LEVEL_FACTOR * it.totals.bytes);
-    if height == 1 && is_cheap { 2 * LEVEL_RATIO } else { LEVEL_RATIO }
+    if height == 1 && is_cheap { 2 * LEVEL_RATIO.get() } else { LEVEL_RATIO.get() }
 }
 
 fn target_bytes(levels: &Levels, height: Height) -> u64 {

@@ -14,10 +14,8 @@ use super::Compaction;
 use super::dead_data::EngineLoad;
 use super::merge::open_inputs;
 use super::picker::CompactionPicker;
-use crate::limits::{
-    DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX,
-    RECLAIM_SPACE_SHARE,
-};
+use crate::knobs::{L0_RUNS_URGENT, RECLAIM_REWRITES_MAX};
+use crate::limits::{DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, RECLAIM_SPACE_SHARE};
 use crate::tree::error::Result;
 use crate::tree::format::table::Sstable;
 use crate::tree::read::merging_iter::{MergedEntry, MergingIter};
@@ -31,7 +29,7 @@ impl Shared {
     pub(crate) fn reclaim_space(&self) -> Result<u64> {
         let before = self.versions.lock().ignore_poison().usage.bytes;
         // Without space for compactions each flush adds a run, so recent deletes may have to wait.
-        if self.views.current().version.l0_runs() <= L0_RUNS_URGENT {
+        if self.views.current().version.l0_runs() <= L0_RUNS_URGENT.get() {
             self.flush()?;
         }
         let flushed = self.versions.lock().ignore_poison().usage.bytes;
@@ -100,7 +98,7 @@ impl Shared {
 
     fn has_done_enough(&self, rewrites: usize, before: u64) -> bool {
         // A file is freed only with its last table, so many rewrites may have freed nothing yet.
-        rewrites >= RECLAIM_REWRITES_MAX && self.freed_since(before) > 0
+        RECLAIM_REWRITES_MAX.is_reached(rewrites) && self.freed_since(before) > 0
     }
 
     fn freed_since(&self, before: u64) -> u64 {

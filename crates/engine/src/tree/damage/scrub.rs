@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kiva_base::{IgnorePoison, split_mix};
 
 use crate::Order;
-use crate::limits::{SCRUB_STEP_BYTES_MAX, SCRUB_STEP_BYTES_MIN};
+use crate::knobs::SCRUB_STEP_BYTES_MIN;
+use crate::limits::SCRUB_STEP_BYTES_MAX;
 use crate::tree::Shared;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
@@ -46,7 +47,7 @@ impl Shared {
         let mut scrub = self.scrub.lock().ignore_poison();
         let earned = bytes * elapsed.div_duration_f64(interval);
         scrub.credit = (scrub.credit + earned).min(SCRUB_STEP_BYTES_MAX as f64).min(bytes);
-        if scrub.credit < bytes.min(SCRUB_STEP_BYTES_MIN as f64) {
+        if scrub.credit < SCRUB_STEP_BYTES_MIN.cap(version.data_bytes()) as f64 {
             return Ok(());
         }
         // Restarts may be more frequent than rounds, so the first one begins anywhere.

@@ -7,7 +7,7 @@ use kiva_base::map::SeededState;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
-use crate::limits::BLOCK_SIZE;
+use crate::knobs::BLOCK_SIZE;
 use crate::tree::format::block::Block;
 
 /// Memory of an entry besides its content: the slot, and the headers of its allocations.
@@ -38,6 +38,6 @@ impl Weighter<(u64, u64), CachedFrame> for MemoryWeighter {
 }
 
 pub(crate) fn with_capacity(bytes: u64) -> BlockCache {
-    let entries = bytes as usize / BLOCK_SIZE + 1;
+    let entries = bytes as usize / BLOCK_SIZE.get() + 1;
     Cache::with(entries, bytes, MemoryWeighter, SeededState::new(0), DefaultLifecycle::default())
 }

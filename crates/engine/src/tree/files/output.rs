@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::{FileStore, TABLES_DIR};
 use crate::Cf;
+use crate::knobs::OVERLAPPING_TABLES_MAX;
 use crate::limits::{
-    BLOB_FILE_SHARE_MIN, LAST_LEVEL_TABLES, LEGACY_TABLE_BYTES_MAX, OVERLAPPING_TABLES_MAX,
-    TABLE_DATA_FACTOR,
+    BLOB_FILE_SHARE_MIN, LAST_LEVEL_TABLES, LEGACY_TABLE_BYTES_MAX, TABLE_DATA_FACTOR,
 };
 use crate::stats::WriteJob;
 use crate::tree::error::Result;
@@ -167,7 +167,9 @@ impl RunWriter {
         }
         let overlap_end =
             table.overlap_end.as_deref().filter(|_| size >= self.table_bytes / OVERLAP_CUT_SHARE);
-        size >= self.table_bytes || *key >= *table.end || overlap_end.is_some_and(|end| key >= end)
+        size >= self.table_bytes
+            || *key >= *table.end
+            || OVERLAPPING_TABLES_MAX.crossed_if(overlap_end.is_some_and(|end| key >= end))
     }
 
     /// Returns the compression of data that is rarely rewritten.
@@ -198,7 +200,8 @@ impl RunWriter {
         // The byte after that of the family is above all its keys.
         let end = split_keys.fold(Bytes::from(vec![key[0] + 1]), Ord::min);
         let mut below = self.next_level.iter().flat_map(|run| run.tables_from(key));
-        let overlap_end = below.nth(OVERLAPPING_TABLES_MAX).map(|table| table.span.start.clone());
+        let overlap_end =
+            below.nth(OVERLAPPING_TABLES_MAX.get()).map(|table| table.span.start.clone());
         Ok(OpenTable { writer, header_len, raw_bytes: 0, end, overlap_end, has_region_end: false })
     }
 }

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use super::cache::CachedFrame;
 use super::os;
 use super::{FileStore, TreeFile};
-use crate::limits::{
-    READAHEAD_BYTES_MAX, READAHEAD_GAP_MAX, READAHEAD_MEMORY, READAHEAD_TRIGGER, SCAN_CACHE_SHARE,
-};
+use crate::knobs::{READAHEAD_BYTES_MAX, READAHEAD_MEMORY, READAHEAD_TRIGGER};
+use crate::limits::{READAHEAD_GAP_MAX, SCAN_CACHE_SHARE};
 use crate::tree::error::{Result, damaged, read_error};
 use crate::tree::format::block::Block;
 use crate::tree::format::frame::{self, FrameHandle};
@@ -109,7 +108,9 @@ impl BlockReader {
             return Err(malformed(file));
         }
         self.misses += 1;
-        let frame = if self.misses > READAHEAD_TRIGGER && handle.len < READAHEAD_BYTES_MAX {
+        let frame = if READAHEAD_TRIGGER.is_exceeded(self.misses)
+            && !READAHEAD_BYTES_MAX.is_reached(handle.len)
+        {
             self.read_ahead(file, handle)?
         } else {
             read_at(file, handle.offset, handle.len)?
@@ -122,11 +123,12 @@ impl BlockReader {
 
     /// Reads a frame, and twice as much as the last time if the reads of its file are sequential.
     fn read_ahead(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Bytes> {
-        if self.readahead_bytes > READAHEAD_MEMORY {
+        if READAHEAD_MEMORY.is_exceeded(self.readahead_bytes) {
             (self.readahead, self.readahead_bytes) = Default::default();
         }
         // A scan of separated values may read from hundreds of files, which share the memory.
-        let ahead_max = READAHEAD_BYTES_MAX.min(READAHEAD_MEMORY / 2 / (self.readahead.len() + 1));
+        let ahead_max =
+            READAHEAD_BYTES_MAX.get().min(READAHEAD_MEMORY.get() / 2 / (self.readahead.len() + 1));
         let (start, bytes) = self.readahead.entry(file.id()).or_default();
         let end = *start + bytes.len() as u64;
         if handle.offset < *start || handle.end() > end {
@@ -197,7 +199,7 @@ mod tests {
         let other = writer.append(b"other").unwrap();
         let span = KeySpan { start: Bytes::new(), end: Bytes::new() };
         let file = writer.finish(FileFormat::Legacy, span).unwrap();
-        let mut reader = BlockReader { misses: READAHEAD_TRIGGER, ..BlockReader::uncached() };
+        let mut reader = BlockReader { misses: READAHEAD_TRIGGER.get(), ..BlockReader::uncached() };
         assert_eq!(reader.bytes(&file, first).unwrap(), "first");
 
         let path = file.guard.path();

@@ -6,7 +6,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use kiva_base::IgnorePoison;
 
 use crate::EngineError;
-use crate::limits::{DEAD_STEPS_MAX, DEAD_STRETCHES_MAX};
+use crate::knobs::{DEAD_STEPS_MAX, DEAD_STRETCHES_MAX};
 use crate::tree::error::is_device_error;
 use crate::tree::span::KeySpan;
 
@@ -91,10 +91,12 @@ impl ReadReports {
             steps += earlier;
         }
         let position = state.stretches.partition_point(|(_, other)| *other > steps);
-        state.stretches.truncate(DEAD_STRETCHES_MAX - 1);
+        if DEAD_STRETCHES_MAX.is_reached(state.stretches.len()) {
+            state.stretches.pop();
+        }
         let position = position.min(state.stretches.len());
         state.stretches.insert(position, (span, steps));
-        if steps >= DEAD_STEPS_MAX {
+        if DEAD_STEPS_MAX.is_reached(steps) {
             self.wake(state);
         }
     }
@@ -102,8 +104,15 @@ impl ReadReports {
     /// Removes the stretch that has cost the most, if that justifies its compaction.
     pub(crate) fn take_dead_stretch(&self) -> Option<KeySpan> {
         let stretches = &mut self.state().stretches;
-        let is_due = stretches.first().is_some_and(|(_, steps)| *steps >= DEAD_STEPS_MAX);
+        let is_due = stretches.first().is_some_and(|(_, steps)| *steps >= DEAD_STEPS_MAX.get());
         is_due.then(|| stretches.remove(0).0)
+    }
+
+    /// Makes all stretches due, as if their scans had been repeated often enough.
+    pub(crate) fn make_stretches_due(&self) {
+        for (_, steps) in &mut self.state().stretches {
+            *steps = u64::MAX / 2;
+        }
     }
 
     /// Asks for a look at the dead entries of the active memtable.

@@ -12,7 +12,8 @@
 use bytes::Bytes;
 
 use super::encoding::{ByteReader, put_varints};
-use crate::limits::{BLOCK_SIZE, FRAME_SIZE_MAX};
+use crate::knobs::BLOCK_SIZE;
+use crate::limits::FRAME_SIZE_MAX;
 use crate::tree::span::common_prefix_len;
 
 /// Lowest bits of the size of a value, which have its [`ValueKind`].
@@ -59,7 +60,7 @@ impl BlockBuilder {
 
     pub(crate) fn is_full(&self) -> bool {
         // Long keys with a common prefix are small in the file, but are expanded in the cache.
-        self.bytes.len() >= BLOCK_SIZE || self.key_bytes >= 4 * BLOCK_SIZE
+        BLOCK_SIZE.is_reached(self.bytes.len()) || self.key_bytes >= 4 * BLOCK_SIZE.get()
     }
 
     /// Returns the last key that was added, also to a finished block.

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 use super::encoding::ByteReader;
 use super::legacy;
-use crate::limits::MANIFEST_BYTES_MIN;
+use crate::knobs::MANIFEST_BYTES_MIN;
 use crate::stats::WriteJob;
 use crate::tree::error::{Result, damaged, read_error};
 use crate::tree::files::FileStore;
@@ -114,7 +114,9 @@ impl ManifestWriter {
     ) -> Result<PreparedEdit> {
         // The log comes back only with the commit. After an error its end is unknown, and the next
         // edit starts a new manifest.
-        if let Some(log) = self.log.take().filter(|log| log.len < log.len_max) {
+        if let Some(log) =
+            self.log.take().filter(|log| !MANIFEST_BYTES_MIN.crossed_if(log.len >= log.len_max))
+        {
             let added = edit.added.iter().map(|(height, table)| (*height, table));
             let lost = edit.changes_lost.then(|| version.lost.all());
             let bytes =
@@ -137,7 +139,7 @@ impl ManifestWriter {
             let bytes =
                 edits::encode(version.format, lost.as_deref(), &[], version.tables(), &|_| false);
             let file = self.create(&path_of(directory, number), &bytes)?;
-            let len_max = MANIFEST_BYTES_MIN.max(4 * bytes.len() as u64);
+            let len_max = MANIFEST_BYTES_MIN.get().max(4 * bytes.len() as u64);
             ManifestLog { file, len: 0, len_max, checksum: Box::default() }.appended(number, &bytes)
         };
         self.create(&directory.join(CURRENT_NEW), &prepared.current)?;

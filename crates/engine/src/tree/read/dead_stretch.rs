@@ -9,9 +9,8 @@ use bytes::Bytes;
 
 use super::cursor::RunCursor;
 use super::super_version::SuperVersion;
-use crate::limits::{
-    DEAD_STRETCH_DENSITY, DEAD_STRETCH_MIN, DELETED_KEY_STEPS, DELETED_STRETCH_MIN,
-};
+use crate::knobs::{DEAD_STRETCH_MIN, DELETED_STRETCH_MIN};
+use crate::limits::{DEAD_STRETCH_DENSITY, DELETED_KEY_STEPS};
 use crate::tree::span::KeySpan;
 
 /// Entries after which the far bound follows. Taking each key would double their cost.
@@ -54,7 +53,7 @@ impl DeadStretch {
 
     /// Reports a stretch of deleted keys, if a compaction would let scans skip some of them.
     pub(super) fn report_deleted(self, view: &SuperVersion) {
-        if self.dead >= DELETED_STRETCH_MIN * DELETED_KEY_STEPS {
+        if DELETED_STRETCH_MIN.is_reached(self.dead / DELETED_KEY_STEPS) {
             self.report(view);
         }
     }
@@ -68,14 +67,14 @@ impl DeadStretch {
 
     /// Reports a long stretch, unless the tree has changed since: it may be gone then.
     pub(super) fn report(self, view: &SuperVersion) {
-        if self.dead < DEAD_STRETCH_MIN || view.is_outdated() {
+        if !DEAD_STRETCH_MIN.is_reached(self.dead) || view.is_outdated() {
             return;
         }
         if view.memtables[0].add_dead_steps(self.dead_in_memtables) {
             view.store.reports.request_flush();
         }
         let in_tables = self.dead - self.dead_in_memtables;
-        if in_tables >= DEAD_STRETCH_MIN {
+        if in_tables >= DEAD_STRETCH_MIN.get() {
             let low = (&self.first).min(&self.last);
             let high = (&self.first).max(&self.last);
             view.store.reports.on_dead_stretch(KeySpan::inclusive(low, high), in_tables);

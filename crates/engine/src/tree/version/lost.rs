@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use super::run::SortedRun;
-use crate::limits::{LOST_RANGES_EXACT_MAX, LOST_SPANS_MAX};
+use crate::knobs::LOST_RANGES_EXACT_MAX;
+use crate::limits::LOST_SPANS_MAX;
 use crate::tree::read::merging_iter::MergingIter;
 use crate::tree::span::KeySpan;
 
@@ -38,10 +39,10 @@ impl LostSpans {
 
     /// Returns spans that cover all lost keys. Unless there are many, they have no others.
     pub(crate) fn listed(&self) -> Vec<LostSpan> {
-        if self.spans.len() <= LOST_RANGES_EXACT_MAX {
-            self.spans.to_vec()
-        } else {
+        if LOST_RANGES_EXACT_MAX.is_exceeded(self.spans.len()) {
             self.joined().collect()
+        } else {
+            self.spans.to_vec()
         }
     }
 

@@ -15,7 +15,8 @@ use kiva_base::{IgnorePoison, KeyRange};
 
 use super::gaps;
 use super::memtable::{Memtable, MemtableCursor};
-use crate::limits::{L0_RUNS_STOP, L0_RUNS_URGENT};
+use crate::knobs::L0_RUNS_URGENT;
+use crate::limits::L0_RUNS_STOP;
 use crate::stats::WriteJob;
 use crate::tree::error::Result;
 use crate::tree::files::output::RunWriter;
@@ -49,7 +50,7 @@ impl Shared {
     /// compactions are behind.
     pub(crate) fn flush_early(&self) -> Result<()> {
         let view = self.views.current();
-        if view.memtables.len() == 1 && view.version.l0_runs() < L0_RUNS_URGENT {
+        if view.memtables.len() == 1 && view.version.l0_runs() < L0_RUNS_URGENT.get() {
             self.seal(0, 0)?;
             self.background.request_flush();
         }

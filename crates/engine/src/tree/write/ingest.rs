@@ -12,7 +12,8 @@ use kiva_base::{IgnorePoison, KeyRange};
 
 use super::gaps;
 use crate::ingestion::AscendingKeys;
-use crate::limits::{L0_RUNS_STOP, L0_RUNS_URGENT};
+use crate::knobs::L0_RUNS_URGENT;
+use crate::limits::L0_RUNS_STOP;
 use crate::stats::WriteJob;
 use crate::tree::Shared;
 use crate::tree::error::Result;
@@ -72,7 +73,7 @@ impl Ingestion for TreeIngestion {
         }
         // An ingestion can wait, so that it slows no writer down. It does so before it takes the
         // lock that flushes need.
-        shared.wait_for_l0(L0_RUNS_URGENT)?;
+        shared.wait_for_l0(L0_RUNS_URGENT.get())?;
         let flushing = shared.flush_lock.lock().ignore_poison();
         // The runs get sequence numbers between the sealed memtable and the next one, which is
         // their place in the order of writes.

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::skip_list::{KeyStart, MemtableEntry, NODE_SIZE, NodeNumber, SkipList, key_start};
+use crate::knobs::{DEAD_STEPS_MAX, STEPS_BEFORE_SEEK};
 use crate::limits::{
-    DEAD_STEPS_MAX, FLUSH_BYTES_PER_DEAD_STEP, MEMTABLE_BYTES_PER_FILTER_WORD,
-    MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX, STEPS_BEFORE_SEEK,
+    FLUSH_BYTES_PER_DEAD_STEP, MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX,
+    RANGE_TOMBSTONES_MAX,
 };
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::table::{Lookup, ScanState};
@@ -107,7 +108,7 @@ impl Memtable {
     /// flush.
     pub(crate) fn add_dead_steps(&self, steps: u64) -> bool {
         let total = self.dead_steps.fetch_add(steps, Ordering::Relaxed) + steps;
-        total >= DEAD_STEPS_MAX + self.size() / FLUSH_BYTES_PER_DEAD_STEP
+        total >= DEAD_STEPS_MAX.get() + self.size() / FLUSH_BYTES_PER_DEAD_STEP
     }
 
     /// Returns the bytes of values that are large enough for a blob file.
@@ -308,7 +309,7 @@ impl MemtableCursor {
     fn skip_versions(&self, mut at: NodeNumber, key: &[u8], seqno: SeqNo) -> NodeNumber {
         let list = &self.memtable.entries;
         // Most keys have few versions, but one that is written all the time has thousands.
-        for _ in 0..STEPS_BEFORE_SEEK {
+        for _ in STEPS_BEFORE_SEEK.rounds() {
             at = list.next(at);
             if list.entry(at).is_none_or(|it| it.seqno <= seqno || it.key() != key) {
                 return at;

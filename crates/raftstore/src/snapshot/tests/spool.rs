@@ -6,7 +6,7 @@ use kiva_engine::EngineSnapshot;
 use kiva_raftlog::disk::{DiskOperation, OpenMode};
 
 use super::*;
-use crate::limits::SNAPSHOT_SPOOL_MAX;
+use crate::knobs::SNAPSHOT_SPOOL_MAX;
 
 /// Starts a snapshot of the sample with this size estimate, and flushes an overwrite afterwards.
 fn outdated(dir: &SnapshotDir, size: u64) -> (SnapshotSpool, Weak<dyn EngineSnapshot>) {
@@ -66,7 +66,7 @@ fn chunks_keep_their_order_in_every_interleaving_and_after_a_failed_write() {
 
 #[test]
 fn nothing_is_spooled_of_a_huge_region_or_to_a_filling_disk() {
-    for (size, used) in [(SNAPSHOT_SPOOL_MAX + 1, 0), (0, 60_000)] {
+    for (size, used) in [(SNAPSHOT_SPOOL_MAX.get() + 1, 0), (0, 60_000)] {
         let (disk, dir) = empty_dir();
         disk.set_capacity(100_000);
         let other = disk.open(&dir::partial_name(id(1, 1, 1)), OpenMode::New).expect("opens");

@@ -13,7 +13,7 @@
 use kiva_base::codec::TIMESTAMP_SIZE;
 
 use crate::Cf;
-use crate::limits::{BLOCK_SIZE, HEADS_SHARE, PARTITION_BLOCKS};
+use crate::knobs::{BLOCK_SIZE, HEADS_SHARE, PARTITION_BLOCKS};
 use crate::tree::format::block::{BlockBuilder, ValueKind};
 use crate::tree::format::bloom::prefix;
 
@@ -28,11 +28,10 @@ pub(super) struct HeadsCollector {
 }
 
 impl HeadsCollector {
-    /// Most bytes of heads. Most partitions have more, and are not examined any further.
-    const BYTES_MAX: usize = BLOCK_SIZE * PARTITION_BLOCKS / HEADS_SHARE;
-
     pub(super) fn add(&mut self, previous: &[u8], key: &[u8], kind: ValueKind, value: &[u8]) {
-        if self.head_bytes > Self::BYTES_MAX || key.first() != Some(&Cf::Write.byte()) {
+        // Most partitions have more heads, and are not examined any further.
+        let bytes_max = BLOCK_SIZE.get() * PARTITION_BLOCKS.get() / HEADS_SHARE.get();
+        if self.head_bytes > bytes_max || key.first() != Some(&Cf::Write.byte()) {
             self.head_bytes = usize::MAX;
             return;
         }
@@ -51,9 +50,9 @@ impl HeadsCollector {
     /// Passes the block to `write` if it is worth its space, and starts the next partition.
     pub(super) fn finish<T>(&mut self, write: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let Self { mut block, head_bytes, bytes, entries } = std::mem::take(self);
-        let is_small = head_bytes <= bytes / HEADS_SHARE;
-        let are_few = (1..=entries / HEADS_SHARE).contains(&block.count());
-        (is_small && are_few).then(|| block.finish(write))
+        let is_small = head_bytes <= bytes / HEADS_SHARE.get();
+        let are_few = (1..=entries / HEADS_SHARE.get()).contains(&block.count());
+        HEADS_SHARE.crossed_if(is_small && are_few).then(|| block.finish(write))
     }
 }
 

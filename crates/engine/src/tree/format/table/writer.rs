@@ -9,7 +9,7 @@ use super::deleted::DeletedCollector;
 use super::heads::HeadsCollector;
 use super::stats::{ExpiryCounter, TableStats};
 use super::{Sstable, TableTotals};
-use crate::limits::{BLOCK_SIZE, PARTITION_BLOCKS};
+use crate::knobs::{BLOCK_SIZE, PARTITION_BLOCKS};
 use crate::stats::WriteJob;
 use crate::tree::Compression;
 use crate::tree::error::Result;
@@ -182,7 +182,7 @@ impl TableWriter {
         self.data.add(key, kind, value);
         if self.data.is_full() {
             self.finish_block()?;
-            if self.index.count() >= PARTITION_BLOCKS {
+            if PARTITION_BLOCKS.is_reached(self.index.count()) {
                 self.finish_partition()?;
             }
         }
@@ -193,7 +193,8 @@ impl TableWriter {
         if self.data.count() > 0 {
             let mut handle = Vec::new();
             // Pointers are rewritten often, and are a small part of the data.
-            if self.totals.blob_bytes > UNCOMPRESSED_BLOB_FACTOR * (self.size() + BLOCK_SIZE as u64)
+            if self.totals.blob_bytes
+                > UNCOMPRESSED_BLOB_FACTOR * (self.size() + BLOCK_SIZE.get() as u64)
             {
                 self.file.skip_compression();
             }
