@@ -241,8 +241,12 @@ impl<'a> Replay<'a> {
         if !changes.is_sorted_by_key(|it| it.commit_ts) {
             return Err(Anomaly(format!("the feed after {after} is out of order: {changes:?}")));
         }
+        let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for change in changes {
+            by_key.entry(&change.key).or_default().push(change.clone());
+        }
         for (key, log) in self.keys {
-            let found = Vec::from_iter(changes.iter().filter(|it| it.key == *key).cloned());
+            let found = by_key.remove(key).unwrap_or_default();
             let due = |it: &Version| {
                 let Version { commit_ts, start_ts, .. } = *it;
                 let value = it.value()?.cloned();

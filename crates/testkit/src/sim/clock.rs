@@ -37,6 +37,8 @@ pub struct SimTime {
 struct State {
     now: Moment,
     clocks: Vec<ClockState>,
+    /// Sum of the jumps of all clocks together.
+    skipped: Duration,
     /// Id of the last timer; makes timers with equal deadlines distinct.
     last_timer: u64,
 }
@@ -77,9 +79,10 @@ impl SimTime {
     pub fn clock(&self) -> LocalClock {
         let mut state = self.lock();
         let now = state.now;
+        let base_reading = now + state.skipped;
         state.clocks.push(ClockState {
             base_time: now,
-            base_reading: now,
+            base_reading,
             drift: 0,
             is_stopped: false,
             wall_offset_ms: 0,
@@ -116,6 +119,19 @@ impl SimTime {
         // Wakers run other code, so the lock must be released first.
         for waker in due {
             waker.wake();
+        }
+    }
+
+    /// Makes all clocks jump ahead, as if every host had been suspended for so long. The true time
+    /// leaves that out, so the schedule of faults and the deadlines of a run stay as they are.
+    pub fn jump_ahead(&self, by: Duration) {
+        let mut state = self.lock();
+        let now = state.now;
+        state.skipped += by;
+        for clock in &mut state.clocks {
+            clock.rebase(now);
+            clock.base_reading = clock.base_reading + by;
+            clock.update_due();
         }
     }
 

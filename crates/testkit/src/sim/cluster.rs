@@ -24,6 +24,7 @@ mod commands;
 mod commit_recorder;
 mod config;
 mod control_ports;
+mod cost;
 mod crash_injection;
 mod delivery;
 mod disk_faults;
@@ -37,6 +38,7 @@ mod invariants;
 mod journal_loss;
 mod key_coverage;
 mod keys;
+pub mod knobs;
 mod large_txn;
 mod link_faults;
 mod lone_member;
@@ -715,6 +717,7 @@ impl SystemUnderTest for SimCluster {
             Fault::SchedulerRecovers => self.recover_scheduler(sim),
             Fault::SetLinks(link) => self.set_links(link),
             Fault::ClockJump(host, by) => self.machine(*host).clock.jump_wall(*by),
+            Fault::TimeJump(by) => self.time.jump_ahead(*by),
             Fault::ClockDrift(host, millionths) => self.machine(*host).clock.set_drift(*millionths),
             Fault::Disk(host, DiskFault::BitFlip) if self.tolerates_lost_disk() => {
                 self.damage_log(*host, sim);
@@ -766,8 +769,18 @@ impl SystemUnderTest for SimCluster {
         }
         self.check_converged()?;
         self.machines.iter().try_for_each(|machine| {
-            machine.dir.engine.check_space().map_err(|error| format!("{} {error}", machine.host))
+            let engine = &machine.dir.engine;
+            let checked = self.check_reads(engine).and_then(|()| engine.check_space());
+            checked.map_err(|error| format!("{} {error}", machine.host))
         })
+    }
+
+    fn background_work(&self) -> BTreeMap<&'static str, u64> {
+        self.count_background_work()
+    }
+
+    fn start_cost_probe(&mut self, sim: &mut SimContext) {
+        self.probe_reserved_ranges(sim);
     }
 
     fn last_message_at(&self) -> Option<Moment> {

@@ -48,6 +48,8 @@ pub enum Fault {
     SetLinks(LinkConditions),
     /// Changes the wall time of a host by this many milliseconds.
     ClockJump(Host, i64),
+    /// Makes the clocks of all hosts jump ahead by this much.
+    TimeJump(Duration),
     /// Sets the deviation of a clock's rate, in millionths.
     ClockDrift(Host, i32),
     /// Injects a disk fault.
@@ -147,6 +149,8 @@ pub struct FaultProfile {
     pub clock_jumps: Option<FaultTiming>,
     /// Largest change of the wall time.
     pub clock_jump_max: Duration,
+    /// Jumps of all clocks, by seconds to hours.
+    pub time_jumps: Option<FaultTiming>,
     /// Largest clock drift in millionths, throughout the run. Leases tolerate a tenth.
     pub drift_max: u32,
     /// Disk faults.
@@ -180,6 +184,7 @@ impl FaultProfile {
             poor_link: LinkConditions::POOR,
             clock_jumps: None,
             clock_jump_max: Duration::from_secs(3_600),
+            time_jumps: None,
             drift_max: 0,
             disk_faults: None,
             disk_fault_kinds: Vec::new(),
@@ -304,6 +309,10 @@ impl FaultSchedule {
             let host = hosts[rng.index(hosts.len())];
             let by = rng.number(0..2 * span + 1) as i64 - span as i64;
             self.add(at, Fault::ClockJump(host, by));
+        }
+        for (at, _, mut rng) in draw_times(rng, "time", profile.time_jumps.as_ref(), profile) {
+            let longest = Duration::from_secs([60, 3_600, 6 * 3_600, 6 * 3_600][rng.index(4)]);
+            self.add(at, Fault::TimeJump(rng.duration(&(Duration::ZERO..longest))));
         }
         for (at, _, mut rng) in
             draw_times(rng, "shake", profile.placement_changes.as_ref(), profile)
@@ -459,6 +468,7 @@ impl fmt::Display for Fault {
             Self::SetLinks(link) if *link == LinkConditions::GOOD => f.write_str("links recover"),
             Self::SetLinks(_) => f.write_str("links degrade"),
             Self::ClockJump(host, ms) => write!(f, "wall time of {host} jumps by {ms} ms"),
+            Self::TimeJump(by) => write!(f, "all clocks jump ahead by {} s", by.as_secs()),
             Self::ClockDrift(host, millionths) => {
                 write!(f, "clock of {host} drifts by {millionths} ppm")
             }
@@ -492,6 +502,7 @@ impl Fault {
             Self::SchedulerFails(_) => "scheduler outages",
             Self::SetLinks(link) if *link != LinkConditions::GOOD => "periods of degraded links",
             Self::ClockJump(..) => "clock jumps",
+            Self::TimeJump(_) => "time jumps",
             Self::ClockDrift(..) => "drifting clocks",
             Self::Disk(_, fault) => match fault {
                 DiskFault::Slow(_) => "slow disks",

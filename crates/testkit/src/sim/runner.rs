@@ -41,6 +41,9 @@ const LATE_MESSAGE: Duration = Duration::from_secs(1);
 /// reservations that they have abandoned, and the write pressure of a restarted engine.
 const REST_TIME: Duration = Duration::from_secs(6);
 
+/// Time without background work after which a cluster is at rest.
+const QUIET_TIME: Duration = Duration::from_millis(1_500);
+
 /// Rounds of the liveness phase. In the first, a client may win only because it has woken first.
 const LIVENESS_ROUNDS: u32 = 3;
 
@@ -124,6 +127,14 @@ pub trait SystemUnderTest {
 
     /// Checks the invariants that hold once the cluster has settled.
     fn check_settled(&self) -> Result<(), String>;
+
+    /// Returns the background jobs so far, by kind, except those that run at fixed intervals.
+    fn background_work(&self) -> BTreeMap<&'static str, u64> {
+        BTreeMap::new()
+    }
+
+    /// Starts a client that checks the cost of requests to the cluster at rest.
+    fn start_cost_probe(&mut self, _sim: &mut SimContext) {}
 
     /// Returns the arrival time of the last message in flight.
     fn last_message_at(&self) -> Option<Moment> {
@@ -230,6 +241,7 @@ pub fn run_workload(
     run.until(deadline, is_idle)?;
     let verdict = workload.verdict().map_err(|error| RunFailure(error.to_string()))?;
     run.until(deadline, |run| run.cluster.is_settled(run.sim))?;
+    run.check_rest(recovery_time)?;
     run.cluster.check_settled().map_err(RunFailure)?;
     run.await_late_messages(recovery_time)?;
     let mut faults = run.faults;
@@ -352,6 +364,28 @@ impl RunState<'_> {
         let number = self.workload.clients();
         let client = self.new_client(number);
         self.sim.executor.start(Host::Client(number), "verify", self.workload.verify(client));
+    }
+
+    /// Checks that background work comes to rest now that nothing is written, and what requests
+    /// cost then.
+    fn check_rest(&mut self, recovery_time: Duration) -> Result<(), RunFailure> {
+        let give_up = self.sim.time.now() + recovery_time;
+        loop {
+            let before = self.cluster.background_work();
+            let end = self.sim.time.now() + QUIET_TIME;
+            self.until(end + recovery_time, |run| run.sim.time.now() >= end)?;
+            let mut work = self.cluster.background_work();
+            work.retain(|kind, count| before.get(kind) != Some(count));
+            if work.is_empty() {
+                break;
+            } else if end > give_up {
+                let reason = format!("background work does not come to rest: {work:?}");
+                return Err(self.liveness_failure(&reason));
+            }
+        }
+        self.cluster.start_cost_probe(self.sim);
+        let deadline = self.sim.time.now() + recovery_time;
+        self.until(deadline, |run| is_idle(run) && run.cluster.is_settled(run.sim))
     }
 
     /// Waits for messages that are delayed by minutes. Their senders have forgotten them, so they

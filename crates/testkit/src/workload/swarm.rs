@@ -101,6 +101,8 @@ struct SwarmClient {
     favourite: usize,
     /// Its last commit timestamp, if that came from the scheduler and no transaction starts there.
     spare_ts: Option<Timestamp>,
+    /// Timestamps from the beginning of the run at which no transaction has started yet.
+    old_timestamps: Vec<Timestamp>,
     /// Features of its current transaction, and its keys.
     used: BTreeSet<SwarmFeature>,
     used_keys: BTreeSet<Key>,
@@ -108,7 +110,7 @@ struct SwarmClient {
 
 /// Returns the key with this number.
 pub(crate) fn key(number: usize) -> Key {
-    Key::from(format!("{PREFIX}{number:02}"))
+    Key::from(format!("{PREFIX}{number:04}"))
 }
 
 fn key_range(numbers: &Range<usize>) -> KeyRange {
@@ -118,9 +120,9 @@ fn key_range(numbers: &Range<usize>) -> KeyRange {
 impl Swarm {
     /// Creates the workload.
     pub fn new(features: SwarmFeatures) -> Self {
-        let log = CommitLog::new((0..features.keys).map(key));
+        let log = CommitLog::new((0..features.keys()).map(key));
         let backup_location = BackupLocation::in_memory();
-        let state = Mutex::new(State { live: 0..features.keys, ..State::default() });
+        let state = Mutex::new(State { live: 0..features.keys(), ..State::default() });
         // Without memory, long values overflow its rounds.
         let feed_group = FeedGroup::new(0);
         Self { shared: Arc::new(Shared { features, log, backup_location, feed_group, state }) }
@@ -241,7 +243,7 @@ impl Shared {
     }
 
     fn keys(&self) -> Vec<Key> {
-        (0..self.features.keys).map(key).collect()
+        (0..self.features.keys()).map(key).collect()
     }
 
     /// Records the use of features on keys.
@@ -294,6 +296,7 @@ impl SwarmClient {
             shared: shared.clone(),
             favourite: 0,
             spare_ts: None,
+            old_timestamps: Vec::new(),
             used: BTreeSet::new(),
             used_keys: BTreeSet::new(),
         }

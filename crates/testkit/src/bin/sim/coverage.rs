@@ -2,11 +2,12 @@
 
 use clap::ValueEnum;
 use kiva_api::commands::COMMANDS;
-use kiva_testkit::sim::cluster::CommandPlace;
+use kiva_testkit::sim::cluster::{CommandPlace, knobs};
 use kiva_testkit::sim::coverage::Coverage;
 use kiva_testkit::workload::swarm::SwarmFeature;
 
-/// Prints the pairs of features that never met on one key, and the commands that were never sent.
+/// Prints the pairs of features that never met on one key, the commands that were never sent, and
+/// the thresholds that were never crossed.
 pub(crate) fn print(coverage: &Coverage) {
     let features = Vec::from_iter(SwarmFeature::value_variants().iter().map(ToString::to_string));
     println!("\nfeatures of swarm that never met on one key:");
@@ -30,4 +31,10 @@ pub(crate) fn print(coverage: &Coverage) {
         };
         println!("  {method:<28} {place}");
     }
+
+    println!("\nthresholds that were never crossed:");
+    for knob in knobs::all().filter(|it| !coverage.thresholds.contains(it)) {
+        println!("  {knob:<36} {}", knobs::reason_to_miss(knob).unwrap_or("needs more seeds"));
+    }
+    println!("  {} of {} were crossed", coverage.thresholds.len(), knobs::all().count());
 }

@@ -97,6 +97,9 @@ fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String
     for (flag, features) in [("--with", &options.with), ("--without", &options.without)] {
         command.extend(features.iter().map(|feature| format!(" {flag} {feature}")));
     }
+    for (flag, knobs) in [("--tiny", &options.tiny), ("--real", &options.real)] {
+        command.extend(knobs.iter().map(|knob| format!(" {flag} {knob}")));
+    }
     command.extend(options.flaw.map(|bug| format!(" --flaw {bug:?}")));
     command + if options.tree { " --tree" } else { "" }
 }
@@ -112,6 +115,8 @@ fn simulate_seed(
         if options.tree {
             config.use_tree(seed);
         }
+        config.tiny_knobs.extend(&options.tiny);
+        config.tiny_knobs.retain(|knob| !options.real.contains(knob));
         if let Some(bug) = options.flaw {
             bug.plant(config);
         }

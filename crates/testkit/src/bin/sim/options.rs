@@ -1,7 +1,8 @@
 //! Command-line options.
 
+use kiva_base::knob::KnobName;
 use kiva_testkit::seeded_bug::{self, SeededBug};
-use kiva_testkit::sim::cluster::WorkloadKind;
+use kiva_testkit::sim::cluster::{WorkloadKind, knobs};
 use kiva_testkit::workload::swarm::SwarmFeature;
 
 /// Simulates seeds, and prints the trace of the first one that fails.
@@ -25,6 +26,12 @@ pub(crate) struct Options {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FEATURES")]
     #[arg(hide_possible_values = true)]
     pub(crate) without: Vec<SwarmFeature>,
+    /// Knobs that have their tiny values in every seed, such as `engine::BLOCK_SIZE`.
+    #[arg(long, value_parser = parse_knob, value_delimiter = ',', value_name = "KNOBS")]
+    pub(crate) tiny: Vec<KnobName>,
+    /// Knobs that have their real values in every seed.
+    #[arg(long, value_parser = parse_knob, value_delimiter = ',', value_name = "KNOBS")]
+    pub(crate) real: Vec<KnobName>,
     /// Duration of the faults, in simulated time.
     #[arg(long, default_value_t = 30)]
     pub(crate) seconds: u64,
@@ -43,8 +50,8 @@ pub(crate) struct Options {
     /// Continue after a failure, and print its command instead of its trace.
     #[arg(long)]
     pub(crate) keep_going: bool,
-    /// List the pairs of features that never met on one key, and the commands that were never sent.
-    /// By default it runs 100 seeds of `swarm`.
+    /// List the pairs of features that never met on one key, the commands that were never sent, and
+    /// the thresholds that were never crossed. By default it runs 100 seeds of `swarm`.
     #[arg(long)]
     pub(crate) coverage: bool,
     /// Seeded bug.
@@ -60,6 +67,10 @@ impl Options {
             std::env::args().map(|it| if it == "all" { all.clone() } else { it }),
         )
     }
+}
+
+fn parse_knob(name: &str) -> Result<KnobName, &'static str> {
+    knobs::find(name).ok_or("expected CRATE::NAME; the knobs are listed in crates/*/src/knobs.rs")
 }
 
 fn parse_bug(name: &str) -> Result<&'static dyn SeededBug, &'static str> {

@@ -275,8 +275,11 @@ impl Replay<'_> {
             return Err(format!("committed at {} and at {}", first.commit_ts, other.commit_ts));
         }
         let uses = txn.uses();
-        for key in self.keys.keys() {
-            let count = versions.iter().filter(|(it, v)| *it == key && v.value().is_some()).count();
+        let mut counts = BTreeMap::from_iter(uses.keys().map(|key| (*key, 0)));
+        for (key, version) in versions {
+            *counts.entry(*key).or_default() += usize::from(version.value().is_some());
+        }
+        for (key, count) in counts {
             let expected = match uses.get(key) {
                 Some(used) if used.is_mere_check() => 0..=1,
                 Some(used) if used.leaves_data() => 1..=1,

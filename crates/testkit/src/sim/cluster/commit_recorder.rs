@@ -55,10 +55,20 @@ impl CommitRecorder {
             return;
         }
         let ops = Vec::from_iter(batches.into_iter().flat_map(ops_of).flatten());
+        let mut records: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (encoded, commit_ts, write) in ops.iter().filter_map(written_record) {
+            records.entry(encoded).or_default().push((commit_ts, write));
+        }
+        let deletions =
+            Vec::from_iter(ops.iter().filter(|op| matches!(op, Op::DeleteRange { .. })));
         let reader = MvccReader::new(view);
         // A damaged replica leaves the rest to the next one.
         let due = self.keys.iter().filter(|(key, _)| earlier.is_none_or(|it| it.contains(key)));
-        let failed = due.filter(|(key, stored)| self.record(key, stored, &ops, reader).is_err());
+        let failed = due.filter(|(key, stored)| {
+            let written = records.remove(stored.as_bytes()).unwrap_or_default();
+            let is_deleted = deletions.iter().any(|op| is_deleted_by(op, stored));
+            self.record((key, stored), written, is_deleted, reader).is_err()
+        });
         let failed = failed.map(|(key, _)| key.clone()).collect();
         self.unrecorded.insert((region, entry.index), failed);
     }
@@ -66,12 +76,12 @@ impl CommitRecorder {
     /// Records the effect of an entry on one key.
     fn record(
         &self,
-        key: &Key,
-        stored: &EncodedKey,
-        ops: &[Op<'_>],
+        (key, stored): (&Key, &EncodedKey),
+        written: Vec<(Timestamp, Write)>,
+        is_deleted: bool,
         reader: MvccReader<'_>,
     ) -> Result<(), TxnError> {
-        for (commit_ts, write) in ops.iter().filter_map(|op| written_record(op, stored)) {
+        for (commit_ts, write) in written {
             let change = match write.kind {
                 WriteKind::Rollback => continue,
                 _ if reader.record_at(stored, commit_ts)?.as_ref() != Some(&write) => continue,
@@ -82,7 +92,7 @@ impl CommitRecorder {
             };
             self.log.add_version(key, write.start_ts, commit_ts, change);
         }
-        if ops.iter().any(|op| is_deleted_by(op, stored))
+        if is_deleted
             && reader.newest_record(stored)?.is_none()
             && reader.lock(stored)?.is_none_or(|lock| lock.kind == LockKind::Pessimistic)
         {
@@ -92,11 +102,11 @@ impl CommitRecorder {
     }
 }
 
-fn written_record(op: &Op<'_>, stored: &EncodedKey) -> Option<(Timestamp, Write)> {
-    let Op::Put { cf: Cf::Write, key, value } = op else { return None };
+/// Returns the encoded key, the timestamp and the record that an operation writes.
+fn written_record<'a>(op: &Op<'a>) -> Option<(&'a [u8], Timestamp, Write)> {
+    let Op::Put { cf: Cf::Write, key, value } = *op else { return None };
     let (encoded, commit_ts) = codec::split_timestamp_desc(key).ok()?;
-    let decode = || Write::decode(&Bytes::copy_from_slice(value)).expect("a write record");
-    (encoded == stored.as_bytes()).then(|| (commit_ts, decode()))
+    Some((encoded, commit_ts, Write::decode(&Bytes::copy_from_slice(value)).ok()?))
 }
 
 /// Returns true if a range deletion covers the lock or some records of the key.

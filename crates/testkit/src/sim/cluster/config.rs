@@ -1,8 +1,10 @@
 //! Configuration of a simulated cluster.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_base::knob::KnobName;
 use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, StoreId, fixtures};
 use kiva_engine::tree::Compression;
 use kiva_engine::{Size, tree};
@@ -10,8 +12,8 @@ use kiva_kv::ApiVersion;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 
-use super::REGION;
 use super::invariants::GcFilterFn;
+use super::{REGION, knobs};
 use crate::check::commit_log::CommitLog;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
@@ -44,6 +46,10 @@ pub struct SimConfig {
     pub split_keys: Vec<Bytes>,
     /// Settings of all peers. Each start of a store draws its own seed.
     pub options: Options,
+    /// Limits of the product that have their tiny values.
+    pub tiny_knobs: BTreeSet<KnobName>,
+    /// True if the workload has thousands of keys.
+    pub has_many_keys: bool,
     /// Size of a log segment in bytes: small, so that segments are deleted and reused.
     pub segment_size: u64,
     /// Size of a snapshot chunk in bytes: small, so that a snapshot has many chunks.
@@ -161,6 +167,8 @@ impl SimConfig {
             api: ApiVersion::V1,
             split_keys: Vec::new(),
             options,
+            tiny_knobs: knobs::draw(&rng),
+            has_many_keys: false,
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
@@ -226,10 +234,12 @@ impl SimConfig {
     /// Makes the stores run on the LSM tree, with tiny memtables, tables and separated values.
     pub fn use_tree(&mut self, seed: u64) {
         let mut rng = SimRng::from_seed(seed).stream("tree");
+        // Thousands of keys get hundreds of files, instead of tens of thousands.
+        let scale = if self.has_many_keys { 16 } else { 1 };
         self.tree = Some(tree::Options {
-            cache_bytes: [0, 1 << 20][rng.index(2)],
-            memtable_bytes: [1 << 10, 4 << 10][rng.index(2)],
-            table_bytes: [1 << 10, 8 << 10][rng.index(2)],
+            cache_bytes: [0, 1 << 20][rng.index(2)].max(u64::from(self.has_many_keys) << 23),
+            memtable_bytes: scale * [1 << 10, 4 << 10][rng.index(2)],
+            table_bytes: scale * [1 << 10, 8 << 10][rng.index(2)],
             blob_size_min: [1, 12, 1024][rng.index(3)],
             threads: [2, 5][rng.index(2)],
             open_files: 16,
@@ -239,6 +249,14 @@ impl SimConfig {
             scrub_interval: Duration::from_secs([1, 60][rng.index(2)]),
             ..tree::Options::default()
         });
+    }
+
+    /// Prepares for thousands of keys. They fill real pages and batches, and would need more round
+    /// trips than a run has time for if those were tiny.
+    pub fn expect_many_keys(&mut self) {
+        self.tiny_knobs.retain(|knob| kiva_engine::knobs::ALL.contains(knob));
+        self.tiny_knobs.remove(&kiva_engine::knobs::DEAD_STRETCHES_MAX.name());
+        self.has_many_keys = true;
     }
 
     /// Returns true if bits flip in tables and blob files.

@@ -6,7 +6,7 @@
 
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
 use kiva_engine::Cf;
-use kiva_raftstore::meta::load_regions;
+use kiva_raftstore::meta::{ApplyState, load_regions};
 use kiva_raftstore::repair::widen;
 
 use super::SimCluster;
@@ -16,7 +16,7 @@ use crate::sim::SimContext;
 /// Data of one store.
 struct StoredCopy {
     store: StoreId,
-    records: Vec<Region>,
+    records: Vec<(Region, ApplyState)>,
     regions: RangeSet,
     /// Parts of them that cannot be read, whether or not the store knows that.
     lost: Vec<(Cf, KeyRange)>,
@@ -26,8 +26,8 @@ impl StoredCopy {
     fn of(machine: &Machine) -> Self {
         let engine = &machine.dir.engine;
         let records = engine.inspect(|| load_regions(&*engine.snapshot())).expect("is intact");
-        let records = Vec::from_iter(records.into_iter().map(|(it, _)| it.region));
-        let regions = RangeSet::from_iter(records.iter().map(|it| it.range.clone()));
+        let records = Vec::from_iter(records.into_iter().map(|(it, state)| (it.region, state)));
+        let regions = RangeSet::from_iter(records.iter().map(|(it, _)| it.range.clone()));
         let mut lost = Vec::new();
         for it in engine.unreadable_ranges() {
             let whole_keys = regions.within(&widen(it.cf, &it.range, Timestamp::MAX));
@@ -56,9 +56,9 @@ impl SimCluster {
             others.iter().any(|it| !it.lost_in(*cf).within(range).is_empty())
         };
         let mut regions = others.iter().chain([&own]).flat_map(|it| &it.records);
-        let has_sources = regions.all(|region| {
+        let has_sources = regions.all(|(region, state)| {
             !own.lost.iter().any(|(_, range)| range.overlaps(&region.range))
-                || region.peers.iter().any(|peer| self.stays_source(region, peer, &others))
+                || region.peers.iter().any(|peer| self.stays_source((region, state), peer, &others))
         });
         if !has_copies || !has_sources || own.lost.iter().any(is_lost_twice) {
             return bit.flip();
@@ -73,13 +73,21 @@ impl SimCluster {
         self.count("times with three damaged stores", u64::from(damaged >= 3));
     }
 
-    /// Returns true for a voter with one of these copies, whose removal has not begun.
-    fn stays_source(&self, region: &Region, peer: &Peer, copies: &[StoredCopy]) -> bool {
+    /// Returns true for a voter with one of these copies, whose removal has not begun. One that
+    /// needs a snapshot to catch up with a replica in this state has no copy of its latest writes.
+    fn stays_source(
+        &self,
+        (region, state): (&Region, &ApplyState),
+        peer: &Peer,
+        copies: &[StoredCopy],
+    ) -> bool {
         let mut stored =
             copies.iter().filter(|it| it.store == peer.store).flat_map(|it| &it.records);
         peer.role == PeerRole::Voter
             && !self.placement.is_changing(region, peer)
-            && stored.any(|it| it.peers.contains(peer))
+            && stored.any(|(it, own)| {
+                it.peers.contains(peer) && own.applied.index >= state.truncated.index
+            })
     }
 
     /// Lets the next reads of some stores fail, or ends that.

@@ -99,6 +99,8 @@ pub(super) struct StoreProcess {
     rng: SimRng,
     /// Names of the events since the last check, for crash injection.
     pub(super) events: Vec<&'static str>,
+    /// Background jobs so far, by kind, except those that run at fixed intervals.
+    pub(super) jobs: BTreeMap<&'static str, u64>,
     /// Regions with a lease at the last check.
     pub(super) leased: Vec<Arc<kiva_base::Region>>,
     backlog: LoopBacklog,
@@ -191,6 +193,7 @@ impl StoreProcess {
             has_slow_tasks: config.has_slow_tasks,
             rng: SimRng::from_seed(machine.rng().next_u64()),
             events: Vec::new(),
+            jobs: BTreeMap::new(),
             leased: Vec::new(),
             backlog: LoopBacklog::default(),
             unsynced: None,
@@ -322,6 +325,7 @@ impl StoreProcess {
         }
         for (to, snapshot) in snapshots {
             self.events.push("sends a snapshot");
+            *self.jobs.entry("sends a snapshot").or_default() += 1;
             *last_stream += 1;
             let stream = *last_stream;
             self.send_snapshot(to, stream, snapshot, now, chunk_size, &mut output);
@@ -333,7 +337,7 @@ impl StoreProcess {
             }
         }
         for task in tasks {
-            self.events.push(match task {
+            let event = match task {
                 BackgroundTask::InstallSnapshot { .. } => "starts installing a snapshot",
                 BackgroundTask::Ingest { .. } => "starts ingesting a write",
                 BackgroundTask::FlushSplit(_) => "starts creating peers",
@@ -355,7 +359,11 @@ impl StoreProcess {
                 BackgroundTask::Scan(_) => "starts scanning data",
                 BackgroundTask::Notify { flush_first: true, .. } => "starts flushing for a merge",
                 BackgroundTask::Notify { .. } => "starts a notification",
-            });
+            };
+            self.events.push(event);
+            if !matches!(task, BackgroundTask::ComputeDigest { .. }) {
+                *self.jobs.entry(event).or_default() += 1;
+            }
             let time = self.draw_task_time(&task);
             self.backlog.add_task(task, now + time);
         }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use clap::ValueEnum;
 use kiva_api::store::RangeChange;
 use kiva_base::Key;
+use kiva_base::knob::with_tiny_knobs;
 use kiva_client::IsolationLevel;
 use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
-use super::{Incident, SimCluster, SimConfig, keys, simulate_swarm};
+use super::{Incident, SimCluster, SimConfig, keys, knobs, simulate_swarm};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
@@ -341,6 +342,7 @@ pub fn simulate_clients(
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
+            config.expect_many_keys();
         }
         if kind == WorkloadKind::Rivals {
             let boundary =
@@ -392,11 +394,6 @@ pub fn simulate_clients(
         adjust(&mut config);
         let is_brief = config.only_incident == Some(Incident::UnstartedMember);
         let has_tenants = config.api == ApiVersion::V2;
-        let mut cluster: Box<dyn SystemUnderTest> = if kind == WorkloadKind::Members {
-            Box::new(MemberCluster::new(&mut sim, SimConfig { is_calm: is_calm(seed), ..config }))
-        } else {
-            Box::new(SimCluster::new(&mut sim, config))
-        };
         let expiry = match kind {
             WorkloadKind::Swarm => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
@@ -406,6 +403,20 @@ pub fn simulate_clients(
         };
         let with_tenants = WithTenants::new(workload);
         let workload = if has_tenants { &with_tenants } else { workload };
-        run_workload(&mut *cluster, &mut sim, workload, profile, RECOVERY_TIME + expiry)
+        let tiny = config.tiny_knobs.clone();
+        let run = || {
+            let mut cluster: Box<dyn SystemUnderTest> = if kind == WorkloadKind::Members {
+                let config = SimConfig { is_calm: is_calm(seed), ..config };
+                Box::new(MemberCluster::new(&mut sim, config))
+            } else {
+                Box::new(SimCluster::new(&mut sim, config))
+            };
+            run_workload(&mut *cluster, &mut sim, workload, profile, RECOVERY_TIME + expiry)
+        };
+        let (result, crossed) = with_tiny_knobs(tiny.clone(), || catch_panics(run));
+        let mut summary = result
+            .map_err(|failure| RunFailure(format!("{failure}\n{}", knobs::describe(&tiny))))?;
+        summary.coverage.thresholds = crossed;
+        Ok(summary)
     })
 }

@@ -57,6 +57,7 @@ impl SimCluster {
         self.check_leases(position);
         if has_ticked {
             self.check_max_ts(position);
+            self.check_waits(position);
         }
     }
 

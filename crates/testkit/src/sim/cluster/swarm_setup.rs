@@ -51,7 +51,7 @@ pub fn simulate_swarm(
 /// Returns true for a fault or a background job that the run has had. It counts for all keys.
 fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
     let events: &[&str] = match feature {
-        LongValues => return true,
+        LongValues | ManyKeys => return true,
         Disconnects => &["disconnected clients"],
         Gc => &["collecting stores"],
         Splits => &["splits"],
@@ -68,6 +68,7 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         JournalLosses => &["journal losses"],
         PoorLinks => &["periods of degraded links"],
         WrongClocks => &["clock jumps"],
+        TimeJumps => &["time jumps"],
         DiskFaults => &["slow disks", "stalled disks", "failed syncs", "full disks"],
         SlowThreads => &["stalled tasks", "delayed requests"],
         DamagedFiles => &["damaged files"],
@@ -103,6 +104,7 @@ fn fault_profile(seed: u64, features: &SwarmFeatures, duration: Duration) -> Fau
         ),
         poor_link_periods: only_with(PoorLinks, all.poor_link_periods),
         clock_jumps: only_with(WrongClocks, all.clock_jumps),
+        time_jumps: only_with(TimeJumps, Some(FaultTiming::ms(1_000..6_000, 0..1))),
         drift_max: if features.has(WrongClocks) { all.drift_max } else { 0 },
         disk_faults: only_with(DiskFaults, all.disk_faults),
         write_stalls: only_with(DiskFaults, all.write_stalls),
@@ -115,7 +117,7 @@ fn fault_profile(seed: u64, features: &SwarmFeatures, duration: Duration) -> Fau
 fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     let with = |feature, percent| Probability::percent(u32::from(features.has(feature)) * percent);
     let mut rng = SimRng::from_seed(seed).stream("swarm cluster");
-    let middle = keys::stored(config.api, KeyMode::Txn, &swarm::key(features.keys / 2));
+    let middle = keys::stored(config.api, KeyMode::Txn, &swarm::key(features.keys() / 2));
     config.split_keys = Vec::from_iter(rng.happens(Probability::percent(70)).then_some(middle));
     // Only placement changes split regions: versions alone would soon give each key its own.
     config.options.region_bounds = Options::new(0).region_bounds;
@@ -136,4 +138,7 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.fails_reads = features.has(ReadErrors);
     config.has_slow_tasks = features.has(SlowThreads);
     config.recent_commits_size_max = [1_000, 1 << 20, 1 << 20][rng.index(3)];
+    if features.has(ManyKeys) {
+        config.expect_many_keys();
+    }
 }

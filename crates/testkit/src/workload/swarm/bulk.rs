@@ -79,7 +79,7 @@ impl SwarmClient {
         let start_ts = self.wait_for_timestamp().await;
         let flashback = kiva_kv::Flashback {
             start: key(0),
-            end: key(self.shared.features.keys),
+            end: key(self.shared.features.keys()),
             version,
             start_ts,
         };

@@ -26,7 +26,7 @@ impl SwarmClient {
     pub(super) async fn drop_keys(&mut self) {
         self.pause(3_000).await;
         let Range { start, end } = self.shared.live();
-        let spare = end - start - self.shared.features.keys.div_ceil(2);
+        let spare = end - start - self.shared.features.keys().div_ceil(2);
         if spare == 0 {
             return;
         }

@@ -7,6 +7,9 @@ use clap::ValueEnum;
 
 use crate::sim::{Probability, SimRng};
 
+/// Number of keys with [`SwarmFeature::ManyKeys`]: more than two real pages of a scan.
+const MANY_KEYS: usize = 2_500;
+
 /// Operation, background job or fault that a run may have.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum SwarmFeature {
@@ -34,6 +37,12 @@ pub enum SwarmFeature {
     LockingScans,
     /// Values that are stored apart from their records.
     LongValues,
+    /// Thousands of keys instead of a few, which transactions fill and empty by hundreds.
+    ManyKeys,
+    /// Transactions that put, delete or lock a run of adjacent keys.
+    Sweeps,
+    /// Transactions that delete the first or the last keys that they find, like a queue's workers.
+    Queues,
     /// Serializable transactions.
     Serializable,
     /// One-phase commit.
@@ -56,6 +65,10 @@ pub enum SwarmFeature {
     Settles,
     /// Transactions that start at the timestamp of a commit, as happens under load.
     EqualTimestamps,
+    /// Transactions whose start timestamps were taken at the beginning of the run.
+    OldStarts,
+    /// Several commits at once, some of which have been settled before they arrive.
+    Bursts,
     /// Transactions that pause between their steps.
     SlowTxns,
     /// Callers that drop their commits, and whose requests are dropped.
@@ -110,6 +123,8 @@ pub enum SwarmFeature {
     PoorLinks,
     /// Clocks that drift and jump.
     WrongClocks,
+    /// Jumps of all clocks by up to six hours, as when every machine is suspended.
+    TimeJumps,
     /// Slow, stalled, failing and full disks, and write stalls.
     DiskFaults,
     /// Requests and background tasks that are not scheduled for seconds.
@@ -127,8 +142,8 @@ pub struct SwarmFeatures {
     pub enabled: BTreeSet<SwarmFeature>,
     /// Features that clients use several times as often as the others, if they are on.
     pub frequent: BTreeSet<SwarmFeature>,
-    /// Number of keys.
-    pub keys: usize,
+    /// Number of keys, unless they are many.
+    pub few_keys: usize,
     /// Number of consumers of the feed, if it is on.
     pub feeds: u64,
     /// True if these consumers share their rounds, like the watches of a server.
@@ -153,6 +168,9 @@ impl SwarmFeatures {
                 // They void the guarantees of the transactions beside them.
                 Imports | RangeDeletions | DestroyedRanges => 30,
                 Flashbacks => 15,
+                // Such a run takes as long as twenty others.
+                ManyKeys => 4,
+                Sweeps | Queues | OldStarts | Bursts => 30,
                 // A full counter refuses half of all additions.
                 Overflows => 30,
                 // They are slow, or keep garbage collection away.
@@ -167,7 +185,7 @@ impl SwarmFeatures {
         let mut sizes = rng.stream("swarm");
         Self {
             enabled: SwarmFeature::value_variants().iter().copied().filter(is_on).collect(),
-            keys: [2, 4, 8, 24][sizes.index(4)],
+            few_keys: [2, 4, 8, 24][sizes.index(4)],
             feeds: 1,
             shares_feeds: rng.stream("feed group").index(2) == 0,
             pause_ms_max: [20, 100, 400][sizes.index(3)],
@@ -201,7 +219,7 @@ impl SwarmFeatures {
         features.enabled.extend([Gets, Scans, Puts, Deletes, LockingGets, OnePhase, AsyncCommit]);
         features.enabled.extend([FollowerReads, StaleReads, OldSnapshots]);
         features.enabled.extend([Disconnects, Gc, Splits, Moves]);
-        Self { keys: 8, pause_ms_max: 60, reads: Probability::percent(25), ..features }
+        Self { few_keys: 8, pause_ms_max: 60, reads: Probability::percent(25), ..features }
     }
 
     /// Returns the preset `feed`: the same with several feeds, and with merges.
@@ -214,11 +232,21 @@ impl SwarmFeatures {
         use SwarmFeature::*;
         let mut features = Self::of_seed(seed);
         // Each lock of a key keeps the operations on it from forming a batch.
-        let others =
-            [Gets, Puts, Overflows, CommitTsValues, AsyncCommit, FollowerReads, Merges, Moves];
+        let others = [
+            Gets,
+            Puts,
+            Overflows,
+            CommitTsValues,
+            AsyncCommit,
+            OldStarts,
+            Bursts,
+            FollowerReads,
+            Merges,
+            Moves,
+        ];
         features.enabled.retain(|it| others.contains(it) || *it >= Crashes);
         features.frequent.clear();
-        Self { keys: 2, pause_ms_max: 20, reads: Probability::percent(15), ..features }.with(&[
+        Self { few_keys: 2, pause_ms_max: 20, reads: Probability::percent(15), ..features }.with(&[
             Atomics,
             OnePhase,
             Retries,
@@ -234,7 +262,9 @@ impl SwarmFeatures {
         use SwarmFeature::*;
         let mut on = vec![Backups, Feed, Imports, RangeDeletions, Puts];
         on.extend((seed % 2 == 1).then_some(JournalLosses));
-        Self { keys: 24, pause_ms_max: 1_000, ..Self::of_seed(seed) }.with(&on).without(&[Members])
+        Self { few_keys: 24, pause_ms_max: 1_000, ..Self::of_seed(seed) }
+            .with(&on)
+            .without(&[Members, ManyKeys])
     }
 
     /// Switches features on, and makes them frequent.
@@ -258,6 +288,11 @@ impl SwarmFeatures {
     /// Returns the relative frequency of a feature; zero if it is off.
     pub(super) fn weight(&self, feature: SwarmFeature) -> usize {
         usize::from(self.has(feature)) * if self.frequent.contains(&feature) { 5 } else { 1 }
+    }
+
+    /// Returns the number of keys.
+    pub fn keys(&self) -> usize {
+        if self.has(SwarmFeature::ManyKeys) { MANY_KEYS } else { self.few_keys }
     }
 
     /// Returns the faults that are on.
@@ -285,7 +320,7 @@ impl fmt::Display for SwarmFeature {
 
 impl fmt::Display for SwarmFeatures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys", self.keys)?;
+        write!(f, "{} keys", self.keys())?;
         self.enabled.iter().try_for_each(|feature| write!(f, " {feature}"))
     }
 }

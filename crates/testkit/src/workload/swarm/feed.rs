@@ -70,7 +70,7 @@ impl SwarmClient {
     }
 
     async fn start_feed(&mut self, consumer: &FeedConsumer) -> Result<Feed, FeedError> {
-        let mut watch = self.cluster.watch(key_range(&(0..self.shared.features.keys)));
+        let mut watch = self.cluster.watch(key_range(&(0..self.shared.features.keys())));
         watch = match consumer.end {
             // A snapshot needs a start, which must not follow the end.
             Some(end) => watch.after(end).until(end),

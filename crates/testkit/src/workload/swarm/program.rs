@@ -39,12 +39,17 @@ pub(super) const ALL: &[SwarmFeature] = &[
     SlowTxns,
 ];
 
+/// Most keys of a sweep: more than a real batch has.
+const SWEEP_KEYS_MAX: usize = 1_200;
+
 /// Call of a transaction.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
     Get(Vec<Key>),
     Scan(Span, Order),
     Stream(Range<usize>, Order),
+    /// Scan that deletes the keys which it returns.
+    Take(Span, Order),
     LockingGet(Vec<Key>, LockWait),
     LockingScan(Span, LockWait),
     Write(Key, WriteOp),
@@ -80,6 +85,7 @@ impl Call {
         match self.clone() {
             Self::Get(keys) | Self::LockingGet(keys, _) => keys,
             Self::Scan(Span { keys, .. }, _)
+            | Self::Take(Span { keys, .. }, _)
             | Self::LockingScan(Span { keys, .. }, _)
             | Self::Stream(keys, _) => keys.map(key).collect(),
             Self::Write(key, _) | Self::Insert(key, _) | Self::Lock(key) => vec![key],
@@ -112,6 +118,31 @@ impl SwarmClient {
             calls.extend_from_within(..);
         }
         calls
+    }
+
+    /// Draws puts, deletes or locks of adjacent keys.
+    pub(super) fn draw_sweep(&mut self) -> Vec<Call> {
+        let rng = &mut self.client.rng;
+        let first = self.shared.draw_key(rng);
+        let end = self.shared.live().end.min(first + 1 + rng.index(SWEEP_KEYS_MAX));
+        let feature = [Puts, Puts, Deletes, Deletes, Locks][rng.index(5)];
+        let keys = Vec::from_iter((first..end).map(key));
+        self.used_keys.extend(keys.iter().cloned());
+        let call = |key| match feature {
+            Puts => Call::Write(key, WriteOp::Put(self.shared.draw_value(rng))),
+            Deletes => Call::Write(key, WriteOp::Delete),
+            _ => Call::Lock(key),
+        };
+        keys.into_iter().map(call).collect()
+    }
+
+    /// Draws the call of a queue's worker.
+    pub(super) fn draw_take(&mut self) -> Call {
+        let rng = &mut self.client.rng;
+        let keys = self.shared.live();
+        let limit = 1 + rng.index(keys.len().div_ceil(10));
+        self.used_keys.insert(key(keys.start));
+        Call::Take(Span { keys, limit }, [Order::Forward, Order::Reverse][rng.index(2)])
     }
 }
 

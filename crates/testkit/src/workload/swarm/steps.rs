@@ -75,12 +75,16 @@ impl<'a> Attempt<'a> {
                 };
                 self.add_results(keys, self.read(pairs)?, Step::Read);
             }
-            Call::Scan(span, order) => {
+            Call::Scan(span, order) | Call::Take(span, order) => {
                 let pairs = match order {
                     Order::Forward => txn.scan(key_range(&span.keys), span.limit).await,
                     Order::Reverse => txn.scan_reverse(key_range(&span.keys), span.limit).await,
                 };
-                self.add_scan(span, *order, self.read(pairs)?, Step::Read);
+                let pairs = self.read(pairs)?;
+                self.add_scan(span, *order, pairs.clone(), Step::Read);
+                for pair in pairs.into_iter().filter(|_| matches!(call, Call::Take(..))) {
+                    self.write(txn, &Call::Write(pair.key, WriteOp::Delete));
+                }
             }
             Call::Stream(keys, order) => {
                 let mut stream = match order {

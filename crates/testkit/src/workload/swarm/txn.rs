@@ -3,6 +3,7 @@
 use std::mem::take;
 use std::sync::Mutex;
 
+use futures_util::future::join_all;
 use kiva_base::{IgnorePoison, Order, Timestamp};
 use kiva_client::{CommitError, CommitModes, IsolationLevel, ReadFrom, RunError, Transaction};
 
@@ -12,6 +13,9 @@ use super::steps::{Attempt, CallError};
 use super::{Shared, SwarmClient, key, key_range};
 use crate::check::commit_log::Event;
 use crate::check::log_replay::{Answer, ObservedTxn};
+
+/// Old start timestamps of each client.
+const OLD_STARTS: usize = 30;
 
 /// Attempts of a transaction that the client repeats.
 struct Attempts<'a> {
@@ -26,12 +30,22 @@ impl SwarmClient {
     pub(super) async fn run_txns(&mut self) {
         let shared = self.shared.clone();
         let official = self.official_client();
+        if self.has(OldStarts) {
+            let timestamps = join_all((0..OLD_STARTS).map(|_| self.cluster.timestamp())).await;
+            self.old_timestamps.extend(timestamps.into_iter().flatten());
+        }
         while !shared.is_stopped() {
             self.hold_live_keys();
             if let Some(client) = &official {
                 let only_reads = self.client.rng.happens(shared.features.reads);
                 let calls = self.draw_calls(if only_reads { &[Gets] } else { program::OFFICIAL });
                 self.run_official(&shared, client, &calls).await;
+            } else if self.sometimes(ManyKeys, 15) || self.sometimes(Sweeps, 10) {
+                let calls = self.draw_sweep();
+                self.run_once(&shared, &calls).await;
+            } else if self.sometimes(Queues, 15) {
+                let call = self.draw_take();
+                self.run_with_retries(&shared, &[call]).await;
             } else if self.client.rng.happens(shared.features.reads) {
                 self.only_read(&shared).await;
             } else if self.sometimes(ReadsAhead, 15) {
@@ -39,6 +53,8 @@ impl SwarmClient {
                 self.client.read_ahead(&self.cluster, key(self.favourite)).await;
             } else if self.sometimes(Settles, 15) {
                 self.settle_any(&shared).await;
+            } else if self.sometimes(Bursts, 10) {
+                self.run_burst(&shared).await;
             } else if self.sometimes(Service, 15) {
                 self.call_service(&shared).await;
             } else if self.sometimes(LargeTxns, 10) {
@@ -51,7 +67,8 @@ impl SwarmClient {
                 let calls = self.draw_calls(program::ALL);
                 self.run_with_retries(&shared, &calls).await;
             } else {
-                self.run_once(&shared).await;
+                let calls = self.draw_calls(program::ALL);
+                self.run_once(&shared, &calls).await;
             }
             shared.note(take(&mut self.used), &take(&mut self.used_keys));
             self.release_live_keys();
@@ -81,7 +98,7 @@ impl SwarmClient {
 
     /// Reads all keys in every way.
     pub(super) async fn read_all(&self, read_from: ReadFrom) -> Result<(), CallError> {
-        let all = Span { keys: 0..self.shared.features.keys, limit: usize::MAX };
+        let all = Span { keys: 0..self.shared.features.keys(), limit: usize::MAX };
         let calls = [
             Call::Get(all.keys.clone().map(key).collect()),
             Call::Scan(all.clone(), Order::Forward),
@@ -131,21 +148,49 @@ impl SwarmClient {
         Ok(())
     }
 
-    async fn run_once(&mut self, shared: &Shared) {
-        let calls = self.draw_calls(program::ALL);
-        let mut attempts = Attempts::new(shared, self.sometimes(Serializable, 50));
-        let txn = match self.spare_ts.take().filter(|_| self.sometimes(EqualTimestamps, 80)) {
+    /// Begins a transaction at a new timestamp, or at one that was left unused.
+    async fn begin(&mut self, attempts: &mut Attempts<'_>) -> Option<Transaction> {
+        let equal_ts = self.spare_ts.take().filter(|_| self.sometimes(EqualTimestamps, 80));
+        let old_ts = || self.sometimes(OldStarts, 20).then(|| self.old_timestamps.pop()).flatten();
+        match equal_ts.or_else(old_ts) {
             Some(start_ts) => {
                 attempts.begin = 0;
-                self.cluster.resume(start_ts, attempts.isolation()).await
+                self.cluster.resume(start_ts, attempts.isolation()).await.ok()
             }
-            None => self.cluster.begin_with(attempts.isolation()).await,
-        };
-        let Ok(txn) = txn else { return };
+            None => self.cluster.begin_with(attempts.isolation()).await.ok(),
+        }
+    }
+
+    /// Sends several commits at once, so that a store decides them in one batch.
+    async fn run_burst(&mut self, shared: &Shared) {
+        let mut attempts = Vec::new();
+        let mut commits = Vec::new();
+        for _ in 0..self.client.rng.number(2..7) {
+            let mut only = Attempts::new(shared, false);
+            let Some(mut txn) = self.begin(&mut only).await else { continue };
+            let attempt = only.next(&txn);
+            for call in &self.draw_calls(program::WRITES) {
+                attempt.write(&mut txn, call);
+            }
+            // To the store this is a commit that was delayed until its client had given up.
+            if self.sometimes(Settles, 10) {
+                self.settle(attempt).await;
+            }
+            attempts.push(attempt);
+            commits.push(txn.commit());
+        }
+        for (attempt, result) in attempts.into_iter().zip(join_all(commits).await) {
+            self.finish(attempt, Some(result)).await;
+        }
+    }
+
+    async fn run_once(&mut self, shared: &Shared, calls: &[Call]) {
+        let mut attempts = Attempts::new(shared, self.sometimes(Serializable, 50));
+        let Some(txn) = self.begin(&mut attempts).await else { return };
         let modes = self.draw_commit_modes();
         let mut txn = txn.with_commit_modes(modes).with_read_from(self.draw_replica());
         let attempt = attempts.next(&txn);
-        if self.call_all(attempt, &mut txn, &calls).await.is_err() {
+        if self.call_all(attempt, &mut txn, calls).await.is_err() {
             return attempt.add_answer(Answer::Failed);
         }
         let result = if self.sometimes(Settles, 25) {
