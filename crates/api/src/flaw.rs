@@ -101,6 +101,8 @@ kiva_base::seeded_flaws! {
         ResumedCommitFailsAlone,
         /// A lock that is newer than the commit of its transaction can never be resolved.
         LateLockStays,
+        /// A batch of atomic commits ignores the rollbacks that are out of reach of its oldest one.
+        OldestOfBatchHidesRollbacks,
     }
 }
 

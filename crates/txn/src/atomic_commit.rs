@@ -10,6 +10,9 @@
 //!
 //! So a batch is one log entry, and yet every transaction has a record of its own. The change feed
 //! delivers it, and a repeated request or a status check finds it.
+//!
+//! Invariant: each transaction is decided as if it came alone, after the earlier ones. A batch
+//! shares only what it has read, and no bound that one of its requests has set.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,8 +81,10 @@ struct CommitBatch<'a> {
 struct KeyState {
     encoded: EncodedKey,
     lock: Option<Lock>,
-    /// Newest record of any kind.
-    newest: RecordTimes,
+    /// Newest record that is no rollback.
+    newest_commit: RecordTimes,
+    /// Rollback records above it, the newest first. Which of them count depends on the request.
+    rollbacks: Vec<RecordTimes>,
     /// Commit timestamps of the batch's transactions, by their start timestamps.
     commits: BTreeMap<Timestamp, Timestamp>,
     /// Latest value; `None` until it is needed.
@@ -118,9 +123,7 @@ impl<'a> CommitBatch<'a> {
             return Ok(Err(refusal));
         }
         let Some(max_ts) = self.bounds.max_ts else { return Ok(Ok(Timestamp::ZERO)) };
-        let newest = request.keys().map(|key| self.keys[key].newest.commit_ts);
-        let commit_ts = newest.fold(max_ts.max(start_ts), Ord::max).next();
-        let commit_ts = commit_ts.max(request.min_commit_ts);
+        let commit_ts = self.commit_ts(request, max_ts);
         let changes = match self.evaluate(request, commit_ts)? {
             Ok(changes) => changes,
             Err(refusal) => return Ok(Err(refusal)),
@@ -129,6 +132,19 @@ impl<'a> CommitBatch<'a> {
             self.write(key, change, start_ts, commit_ts)?;
         }
         Ok(Ok(commit_ts))
+    }
+
+    /// Returns the first timestamp above the transaction's reads and the records that concern it.
+    fn commit_ts(&self, request: &AtomicCommit, max_ts: Timestamp) -> Timestamp {
+        let states = || request.keys().map(|key| &self.keys[key]);
+        let newest = states().map(|state| state.newest(request.start_ts).commit_ts);
+        let above_all = newest.fold(max_ts.max(request.start_ts), Ord::max).next();
+        let mut commit_ts = above_all.max(request.min_commit_ts);
+        // A rollback that is out of its reach may lie there, and has to stay.
+        while states().flat_map(|state| &state.rollbacks).any(|it| it.commit_ts == commit_ts) {
+            commit_ts = commit_ts.next();
+        }
+        commit_ts
     }
 
     /// Returns the reason why a transaction cannot commit. Final reasons come before locks, so that
@@ -147,11 +163,11 @@ impl<'a> CommitBatch<'a> {
             }
         }
         for mutation in &request.mutations {
-            let KeyState { newest, lock, .. } = &self.keys[&mutation.key];
+            let state = &self.keys[&mutation.key];
             // Under its own lock the transaction can still commit, by another process.
-            if lock.as_ref().is_none_or(|lock| lock.start_ts != start_ts)
-                && let Some(conflict) =
-                    write(&mutation.key).conflict(*newest, ConflictReason::Optimistic)
+            if state.lock.as_ref().is_none_or(|lock| lock.start_ts != start_ts)
+                && let Some(conflict) = write(&mutation.key)
+                    .conflict(state.newest(start_ts), ConflictReason::Optimistic)
             {
                 return Ok(Some(conflict));
             }
@@ -223,13 +239,12 @@ impl<'a> CommitBatch<'a> {
             KeyChange::Delete => Write::new(WriteKind::Delete, start_ts, None),
             KeyChange::Lock => Write::new(WriteKind::Lock, start_ts, None),
         };
-        // The timestamp is above all records of the key, so it overlaps no rollback.
         match state.value {
             None => self.writer.put_commit(&self.reader, (&state.encoded, commit_ts), write)?,
             // It may come from this batch, which the snapshot lacks.
             Some(_) => self.writer.put_write(&state.encoded, commit_ts, &write),
         }
-        state.newest = RecordTimes { commit_ts, start_ts };
+        state.newest_commit = RecordTimes { commit_ts, start_ts };
         state.commits.insert(start_ts, commit_ts);
         match change {
             KeyChange::Put(value) => state.value = Some(Some(value)),
@@ -249,15 +264,23 @@ impl KeyState {
         from: Timestamp,
         txns: &BTreeSet<Timestamp>,
     ) -> Result<Self, TxnError> {
-        let mut newest = RecordTimes::default();
+        let mut newest_commit = None;
+        let mut rollbacks = Vec::new();
         let mut commits = BTreeMap::new();
         let mut records = reader.records(&encoded, Timestamp::MAX);
         while let Some((commit_ts, write)) = records.next()? {
             let is_rollback = write.kind == WriteKind::Rollback;
-            if is_rollback && is_out_of_reach(write.start_ts, from) {
+            let times = RecordTimes { commit_ts, start_ts: write.start_ts };
+            if flaw::has(TxnFlaw::OldestOfBatchHidesRollbacks)
+                && is_rollback
+                && is_out_of_reach(write.start_ts, from)
+            {
                 continue;
+            } else if !is_rollback {
+                newest_commit.get_or_insert(times);
+            } else if newest_commit.is_none() {
+                rollbacks.push(times);
             }
-            newest = newest.max(RecordTimes { commit_ts, start_ts: write.start_ts });
             if commit_ts < from {
                 break;
             }
@@ -265,7 +288,16 @@ impl KeyState {
                 commits.insert(write.start_ts, commit_ts);
             }
         }
-        Ok(Self { lock: reader.lock(&encoded)?, encoded, newest, commits, value: None })
+        let lock = reader.lock(&encoded)?;
+        let newest_commit = newest_commit.unwrap_or_default();
+        Ok(Self { encoded, lock, newest_commit, rollbacks, commits, value: None })
+    }
+
+    /// Returns the newest record that concerns a transaction, like
+    /// [`MvccReader::newest_record_for`].
+    fn newest(&self, start_ts: Timestamp) -> RecordTimes {
+        let rollback = self.rollbacks.iter().find(|it| !is_out_of_reach(it.start_ts, start_ts));
+        rollback.map_or(self.newest_commit, |rollback| self.newest_commit.max(*rollback))
     }
 
     /// Returns true if the transaction has a rollback record here. One that settles an unknown
@@ -275,7 +307,7 @@ impl KeyState {
         reader: &MvccReader<'_>,
         start_ts: Timestamp,
     ) -> Result<bool, TxnError> {
-        if self.newest.commit_ts < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
+        if self.newest(start_ts).commit_ts < start_ts || flaw::has(TxnFlaw::AtomicIgnoresRollback) {
             return Ok(false);
         }
         is_rolled_back(reader, &self.encoded, start_ts)

@@ -1,5 +1,6 @@
 //! Tests of the transactional commands on an engine.
 
+mod atomic_batch;
 mod bounded;
 mod layout;
 mod model;
