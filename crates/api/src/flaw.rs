@@ -103,6 +103,8 @@ kiva_base::seeded_flaws! {
         LateLockStays,
         /// A batch of atomic commits ignores the rollbacks that are out of reach of its oldest one.
         OldestOfBatchHidesRollbacks,
+        /// A scan for free keys lists each key of a reserved range, and tries to lock it.
+        ReservedKeysTriedOneByOne,
     }
 }
 

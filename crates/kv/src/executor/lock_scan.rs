@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kiva_api::store::{KeyResult, LockScan, LockedPage, Pair, PessimisticLock, Scan};
-use kiva_base::{Feature, Key, KeyError, RegionId, Timestamp, successor};
+use kiva_base::{Feature, Key, KeyError, KeyRange, RegionId, Timestamp, successor};
+use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::lock::Lock;
 use kiva_txn::{Isolation, ReadRules};
 
@@ -50,6 +51,9 @@ impl Executor {
                 Err(refusal) => return Ok(Err(refusal)),
             };
             for key in self.without_memory_locks(ctx, &keys, request.start_ts) {
+                if self.claimed_range(request.start_ts, key).is_some() {
+                    continue;
+                }
                 let command = PessimisticLock {
                     primary: request.primary.clone().unwrap_or_else(|| key.clone()),
                     start_ts: request.start_ts,
@@ -76,15 +80,35 @@ impl Executor {
                     return Ok(Ok(()));
                 }
             }
-            let Some(last) =
-                keys.last().filter(|_| LOCK_SCAN_KEYS_FIRST.crossed_if(keys.len() == count))
-            else {
+            let last = keys.last().filter(|_| LOCK_SCAN_KEYS_FIRST.crossed_if(keys.len() == count));
+            let Some(next) = last.and_then(|last| self.next_start(ctx, &request, last)) else {
                 page.is_finished = true;
                 return Ok(Ok(()));
             };
-            request.start = Key(successor(last.as_bytes()));
+            request.start = next;
             count = LOCK_SCAN_KEYS_MAX.cap(4 * count);
         }
+    }
+
+    /// Returns the key at which the scan goes on, behind the reserved range that it has reached;
+    /// `None` if that covers the rest of its keys in the region.
+    fn next_start(&self, ctx: &CommandContext, request: &LockScan, last: &Key) -> Option<Key> {
+        let Some(claimed) = self.claimed_range(request.start_ts, last) else {
+            return Some(Key(successor(last.as_bytes())));
+        };
+        let next = Key(claimed.end().clone());
+        // If the region has changed, the next listing reports that.
+        let replica = self.router().replica(&ctx.request_context(false)).ok();
+        let is_inside = !next.0.is_empty()
+            && (request.end.0.is_empty() || next < request.end)
+            && replica.is_none_or(|it| it.region().contains(next.encode().as_bytes()));
+        is_inside.then_some(next)
+    }
+
+    fn claimed_range(&self, txn: Timestamp, key: &Key) -> Option<KeyRange> {
+        let range =
+            self.shared.concurrency.wait_table().claimed_range(txn, key, self.clock().now());
+        range.filter(|_| !flaw::has(TxnFlaw::ReservedKeysTriedOneByOne))
     }
 
     /// Returns the first keys that have a committed value now, whatever their locks.

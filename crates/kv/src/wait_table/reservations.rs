@@ -110,9 +110,9 @@ impl Footprint {
         }
     }
 
-    /// Returns true if the transaction reads or writes this key.
-    fn contains(&self, key: &[u8]) -> bool {
-        self.reads.iter().chain(&self.writes).any(|range| range.contains(key))
+    /// Returns a range with this key that the transaction reads or writes.
+    fn range_of(&self, key: &Key) -> Option<&KeyRange> {
+        self.reads.iter().chain(&self.writes).find(|range| range.contains(key.as_bytes()))
     }
 
     fn is_rival_of(&self, other: &Self) -> bool {
@@ -228,13 +228,21 @@ impl Reservations {
         txn: Timestamp,
         keys: &'k [Key],
     ) -> Option<(RivalReservation, &'k Key)> {
-        let holds_back =
-            |it: &&Claim| txn > it.since && txn != it.owner && !it.exempt.contains(&txn);
-        self.by_age.iter().find_map(|(age, it)| {
-            it.claim.as_ref().filter(holds_back)?;
-            let key = keys.iter().find(|key| it.footprint.contains(key.as_bytes()))?;
+        self.claims_against(txn).find_map(|(age, it)| {
+            let key = keys.iter().find(|key| it.footprint.range_of(key).is_some())?;
             Some((RivalReservation { age: *age, expires: it.expires }, key))
         })
+    }
+
+    /// Returns a range with this key in which a claim holds back the writes of `txn`.
+    pub(super) fn claimed_range(&self, txn: Timestamp, key: &Key) -> Option<&KeyRange> {
+        self.claims_against(txn).find_map(|(_, it)| it.footprint.range_of(key))
+    }
+
+    fn claims_against(&self, txn: Timestamp) -> impl Iterator<Item = (&Timestamp, &Reservation)> {
+        let holds_back =
+            move |it: &Claim| txn > it.since && txn != it.owner && !it.exempt.contains(&txn);
+        self.by_age.iter().filter(move |(_, it)| it.claim.as_ref().is_some_and(holds_back))
     }
 
     /// Returns the edges from each claim to its current attempt.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::deadlock::ReservationWait;
-use kiva_base::{Key, Moment, Timestamp};
+use kiva_base::{Key, KeyRange, Moment, Timestamp};
 
 use super::reservations::{Footprint, RivalReservation, Turn};
 use super::{LockWaiter, State, WaitHandle, WaitQueue, WaitTable};
@@ -68,6 +68,12 @@ impl WaitTable {
             let (rival, key) = state.reservations.blocking_claim(txn, keys)?;
             Some((self.join_rival(state, txn, ReservationWait::Claim, rival), key))
         })
+    }
+
+    /// Returns a range with this key in which a claim holds back the writes of `txn`.
+    pub(crate) fn claimed_range(&self, txn: Timestamp, key: &Key, now: Moment) -> Option<KeyRange> {
+        let find = |state: &mut State| state.reservations.claimed_range(txn, key).cloned();
+        self.has_reservations().then(|| self.update(now, find)).flatten()
     }
 
     /// Lets a transaction pass the claim of `age`.

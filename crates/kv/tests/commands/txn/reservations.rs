@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_api::store::{AtomicCommit, LockScan, PessimisticLock, PessimisticRollback, Reserve};
 use kiva_base::deadlock::{ReservationWait, find_cycle};
-use kiva_base::{Clock, KeyError, KeyRange, RegionError, Timestamp};
+use kiva_base::{Clock, Key, KeyError, KeyRange, RegionError, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{CommandContext, CommandKind, CommandStage, Error, WaitPolicy};
 use kiva_testkit::stepped::ThreadedStore as Store;
@@ -20,12 +20,12 @@ use crate::requests::{lock_request, prewrite};
 const AGE: Timestamp = Timestamp(5);
 
 fn claim_all_keys(store: &Store) {
-    let queue = Reserve {
-        age: AGE,
-        hold: Reserve::HOLD_MAX,
-        reads: vec![KeyRange::ALL],
-        ..Reserve::default()
-    };
+    claim(store, KeyRange::ALL);
+}
+
+fn claim(store: &Store, keys: KeyRange) {
+    let queue =
+        Reserve { age: AGE, hold: Reserve::HOLD_MAX, reads: vec![keys], ..Reserve::default() };
     for request in [queue.clone(), Reserve { start_ts: AGE, ..queue }] {
         assert_eq!(
             block_on(store.executor.reserve(&store.ctx, request)).expect("the store works"),
@@ -182,23 +182,39 @@ fn every_policy_meets_every_blocker() {
     }
 }
 
+/// Locks the first free key for a younger transaction.
+fn lock_first_free_key(store: &Store) -> Option<Key> {
+    let start_ts = Timestamp(10);
+    let request = LockScan {
+        start: "a".into(),
+        end: "z".into(),
+        limit: 1,
+        primary: None,
+        start_ts,
+        ttl_ms: 3_000,
+        for_update_ts: start_ts,
+    };
+    let page = block_on(store.executor.lock_scan(&store.ctx, request)).expect("the store works");
+    page.expect("nothing refuses it").pairs.pop().map(|(key, _)| key)
+}
+
 #[test]
 fn a_locking_scan_skips_every_blocker() {
-    for (blocker, found) in [("none", 1), ("lock", 0), ("claim", 0)] {
-        let store = store_with(blocker);
-        let start_ts = Timestamp(10);
-        let request = LockScan {
-            start: "a".into(),
-            end: "z".into(),
-            limit: 1,
-            primary: None,
-            start_ts,
-            ttl_ms: 3_000,
-            for_update_ts: start_ts,
-        };
-        let page = block_on(store.executor.lock_scan(&store.ctx, request)).unwrap().unwrap();
-        assert_eq!(page.pairs.len(), found, "{blocker}");
+    for (blocker, is_found) in [("none", true), ("lock", false), ("claim", false)] {
+        assert_eq!(lock_first_free_key(&store_with(blocker)).is_some(), is_found, "{blocker}");
     }
+}
+
+#[test]
+fn a_locking_scan_passes_a_reserved_range_in_one_step() {
+    let store = store_with("none");
+    let jobs = (0..1_000).map(|job| (Key(format!("job/{job:04}").into()), Some("v".into())));
+    super::import::import(&store, 3, jobs);
+    claim(&store, KeyRange::prefix("job/"));
+    assert_eq!(lock_first_free_key(&store), Some("k".into()));
+    let totals = store.executor.totals();
+    let commands = [CommandKind::Scan, CommandKind::PessimisticLock];
+    assert_eq!(commands.map(|kind| totals.of(kind).took.count()), [2, 1]);
 }
 
 #[test]
@@ -225,4 +241,5 @@ fn a_writer_passes_a_claim_whose_owner_waits_for_it_through_another() {
 
 kiva_testkit::witnesses! {
     TxnFlaw::ReservationRefusesAll => after_its_wait_only_a_write_with_a_deadline_is_refused,
+    TxnFlaw::ReservedKeysTriedOneByOne => a_locking_scan_passes_a_reserved_range_in_one_step,
 }
