@@ -105,6 +105,8 @@ kiva_base::seeded_flaws! {
         OldestOfBatchHidesRollbacks,
         /// A scan for free keys lists each key of a reserved range, and tries to lock it.
         ReservedKeysTriedOneByOne,
+        /// An atomic commit that meets a damaged record fails the others of its batch.
+        OneFailsItsBatch,
     }
 }
 

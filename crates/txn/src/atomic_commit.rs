@@ -50,15 +50,11 @@ pub fn atomic_commit(
     requests: &[AtomicCommit],
     bounds: CommitBounds,
 ) -> Result<Outcome<Vec<KeyResult<Timestamp>>>, TxnError> {
-    // Another process may have sent the transaction before, with a lower `min_commit_ts`.
-    let is_flawed = flaw::has(TxnFlaw::RepetitionSoughtTooLate);
-    let least_commit_ts =
-        |it: &AtomicCommit| if is_flawed { it.min_commit_ts } else { it.start_ts };
     let mut batch = CommitBatch {
         reader: MvccReader::new(view),
         writer: MvccWriter::new(),
         bounds,
-        repetitions_from: requests.iter().map(least_commit_ts).min().unwrap_or_default(),
+        repetitions_from: repetitions_from(requests),
         txns: requests.iter().map(|request| request.start_ts).collect(),
         keys: BTreeMap::new(),
     };
@@ -66,12 +62,26 @@ pub fn atomic_commit(
     Ok(Outcome { batch: batch.writer.into_batch(), reply })
 }
 
+/// Returns for each key the least timestamp at which an earlier attempt of one of its requests can
+/// have committed. So an old transaction adds nothing to the cost of other keys.
+fn repetitions_from(requests: &[AtomicCommit]) -> BTreeMap<&Key, Timestamp> {
+    // Another process may have sent the transaction before, with a lower `min_commit_ts`.
+    let is_flawed = flaw::has(TxnFlaw::RepetitionSoughtTooLate);
+    let mut least = BTreeMap::new();
+    for request in requests {
+        let from = if is_flawed { request.min_commit_ts } else { request.start_ts };
+        for key in request.keys() {
+            least.entry(key).and_modify(|least| *least = from.min(*least)).or_insert(from);
+        }
+    }
+    least
+}
+
 struct CommitBatch<'a> {
     reader: MvccReader<'a>,
     writer: MvccWriter,
     bounds: CommitBounds,
-    /// Least timestamp at which an earlier attempt of a request can have committed.
-    repetitions_from: Timestamp,
+    repetitions_from: BTreeMap<&'a Key, Timestamp>,
     /// Start timestamps of the requests.
     txns: BTreeSet<Timestamp>,
     keys: BTreeMap<&'a Key, KeyState>,
@@ -107,12 +117,8 @@ impl<'a> CommitBatch<'a> {
                     Ok(encoded) => encoded,
                     Err(refusal) => return Ok(Err(refusal)),
                 };
-                entry.insert(KeyState::load(
-                    &self.reader,
-                    encoded,
-                    self.repetitions_from,
-                    &self.txns,
-                )?);
+                let from = self.repetitions_from[key];
+                entry.insert(KeyState::load(&self.reader, encoded, from, &self.txns)?);
             }
         }
         let repeated = request.keys().find_map(|key| self.keys[key].commits.get(&start_ts));

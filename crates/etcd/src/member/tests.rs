@@ -1,5 +1,6 @@
 //! One member in memory, with a manual clock.
 
+mod batches;
 mod catch_up;
 mod damage;
 mod follow;

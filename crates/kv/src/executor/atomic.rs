@@ -9,11 +9,12 @@
 //!                  └─ first at the gate ─▶ take the queue ─▶ decide ─▶ replicate ─▶ reply to all
 //! ```
 //!
-//! If that caller disconnects, the others get an unknown outcome, and their clients repeat the
-//! request.
+//! Each transaction gets the reply that it would get alone: if a batch fails before its proposal,
+//! they are tried one by one. If the first caller disconnects, the others get an unknown outcome,
+//! and their clients repeat the request.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::BufMut;
 use futures_channel::oneshot;
@@ -21,8 +22,11 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, ready, select};
 use kiva_api::store::{AtomicCommit, KeyResult, MutationOp};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Feature, IgnorePoison, Key, KeyError, LockInfo, Timestamp};
+use kiva_base::{
+    EncodedKey, Feature, IgnorePoison, Key, KeyError, LockInfo, RegionError, Timestamp,
+};
 use kiva_raftstore::load::Access;
+use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::{CommitBounds, Outcome, StoredTs};
 
 use super::Executor;
@@ -68,7 +72,7 @@ struct PendingReply<'a> {
 
 /// Transactions that are decided on one snapshot, and written as one log entry.
 struct AtomicBatch {
-    requests: Vec<AtomicCommit>,
+    requests: Arc<Vec<AtomicCommit>>,
     /// False if no commit timestamp can be calculated now.
     may_commit: bool,
 }
@@ -106,6 +110,7 @@ impl Executor {
         let until = waiter.deadline();
         loop {
             let reply = self.commit_in_batch(ctx, request.clone(), &mut timer).await?;
+            shared.report_locks(&request, &reply);
             if let Err(KeyError::Locked(lock)) = &reply {
                 let txn = request.start_ts;
                 if Box::pin(self.wait_for_unlock(ctx, txn, &lock.key, until, &mut timer)).await? {
@@ -157,12 +162,18 @@ impl Executor {
             queued.into_iter().map(|it| (it.request, it.reply)).unzip();
         // The deadline of one caller must not fail the others, and each does its own commit wait.
         let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
-        let batch = AtomicBatch { requests, may_commit: true };
+        let requests = Arc::new(requests);
         // A caller may have disconnected, so sending may fail.
-        match self.execute_write(&ctx, batch, WaitPolicy::DEFAULT, timer).await {
+        match self.write_batch(&ctx, requests.clone(), timer).await {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
                     let _ = caller.send(Ok(reply));
+                }
+            }
+            Err(error) if may_concern_one_request(&error) => {
+                for (caller, request) in callers.into_iter().zip(requests.iter()) {
+                    let alone = self.write_batch(&ctx, Arc::new(vec![request.clone()]), timer);
+                    let _ = caller.send(alone.await.map(|mut replies| replies.remove(0)));
                 }
             }
             Err(error) => {
@@ -172,6 +183,25 @@ impl Executor {
             }
         }
     }
+
+    async fn write_batch(
+        &self,
+        ctx: &CommandContext,
+        requests: Arc<Vec<AtomicCommit>>,
+        timer: &mut CommandTimer<'_>,
+    ) -> Result<Vec<KeyResult<Timestamp>>, Error> {
+        let batch = AtomicBatch { requests, may_commit: true };
+        self.execute_write(ctx, batch, WaitPolicy::DEFAULT, timer).await
+    }
+}
+
+/// Returns true for an error before the proposal, which the other requests might not get alone.
+fn may_concern_one_request(error: &Error) -> bool {
+    !flaw::has(TxnFlaw::OneFailsItsBatch)
+        && matches!(
+            error,
+            Error::Refused(_) | Error::Failed(_) | Error::Region(RegionError::EntryTooLarge { .. })
+        )
 }
 
 /// Returns the name of a request's queue. Requests with the same name pass or fail the checks of
@@ -259,6 +289,10 @@ impl Command for AtomicCommit {
         self.start_ts
     }
 
+    fn visit_locks(reply: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
+        lock_of(reply.as_ref().err(), visit);
+    }
+
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
         self.mutations.iter().try_for_each(|mutation| match &mutation.op {
             MutationOp::Put(value) | MutationOp::Insert(value) => check_value(value),
@@ -286,12 +320,6 @@ impl Command for AtomicBatch {
 
     fn start_ts(&self) -> Timestamp {
         self.requests.iter().map(|request| request.start_ts).min().unwrap_or_default()
-    }
-
-    fn visit_locks(replies: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
-        for reply in replies {
-            lock_of(reply.as_ref().err(), visit);
-        }
     }
 }
 

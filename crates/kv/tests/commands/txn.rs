@@ -1,5 +1,6 @@
 //! Transactions on one store: requirements of the transaction rules on the executor.
 
+mod atomic_batch;
 mod changes;
 mod commit_wait;
 mod flashback;

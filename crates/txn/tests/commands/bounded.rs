@@ -19,7 +19,7 @@ use kiva_txn::writer::MvccWriter;
 use kiva_txn::*;
 
 /// Snapshot that counts its calls.
-struct CountingSnapshot {
+pub(crate) struct CountingSnapshot {
     inner: Arc<dyn EngineSnapshot>,
     counts: Arc<ReadCounts>,
 }
@@ -64,7 +64,7 @@ impl Iter for CountingIter {
 }
 
 impl CountingSnapshot {
-    fn of(engine: &MemoryEngine) -> Self {
+    pub(crate) fn of(engine: &MemoryEngine) -> Self {
         Self { inner: engine.snapshot(), counts: Arc::default() }
     }
 
@@ -72,7 +72,7 @@ impl CountingSnapshot {
         self.counts.iterators.load(Ordering::Relaxed)
     }
 
-    fn steps(&self) -> usize {
+    pub(crate) fn steps(&self) -> usize {
         self.counts.steps.load(Ordering::Relaxed)
     }
 }
