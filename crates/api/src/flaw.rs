@@ -107,6 +107,10 @@ kiva_base::seeded_flaws! {
         ReservedKeysTriedOneByOne,
         /// An atomic commit that meets a damaged record fails the others of its batch.
         OneFailsItsBatch,
+        /// A waiter that its timer has woken leaves without waking the next.
+        TimerPassesNoWakeupOn,
+        /// A transaction that locks its key again queues behind those who wait for it.
+        HolderQueuesForItsKey,
     }
 }
 

@@ -232,6 +232,7 @@ impl ConcurrencyManager {
             leader.locks = OldestLocks::unknown();
             self.update_counted(&mut leader.memory_locks, |locks| locks.clear(range));
         }
+        self.wait_table().wake_all(region);
     }
 
     /// Returns the in-memory locks of these keys. Must be called before the snapshot is taken.
@@ -391,7 +392,7 @@ impl RegionObserver for ConcurrencyManager {
             RegionEvent::BecameFollower { region } | RegionEvent::Destroyed { region } => {
                 let last = self.leader_regions().remove(&region);
                 self.drop_memory_locks(last);
-                self.wait_table().on_leadership_lost(region);
+                self.wait_table().wake_all(region);
             }
             // Some of the tracked locks now belong to another region, or are rolled back.
             RegionEvent::Shrunk { region, version }
@@ -404,7 +405,7 @@ impl RegionObserver for ConcurrencyManager {
                         *locks = MemoryLocks::default()
                     });
                 }
-                self.wait_table().on_leadership_lost(region);
+                self.wait_table().wake_all(region);
             }
             // The merged keys were led by another store, which may have served reads at any
             // timestamp.

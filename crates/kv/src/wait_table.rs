@@ -15,7 +15,8 @@
 //! a waiting exclusive one, which might starve otherwise.
 //!
 //! **No missed wakeups.** A waiter joins the queue while it still holds the latch under which it
-//! saw the lock. The release needs the same latch, so it comes later.
+//! saw the lock. The release needs the same latch, so it comes later. A first waiter that leaves,
+//! for whatever reason, wakes the next.
 //!
 //! **Deadlocks.** Waiters and holders form a wait-for graph. A request that would close a cycle is
 //! rejected with that cycle. Cycles across stores or through reservations are found by the
@@ -39,6 +40,7 @@ use kiva_base::{
     Clock, EncodedKey, IgnorePoison, Key, LockInfo, Moment, RegionId, Timestamp, deadlock,
 };
 use kiva_engine::{Cf, Op, ops_of};
+use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::lock::Lock;
 
 use self::polls::LockPolls;
@@ -139,7 +141,7 @@ pub(crate) struct LockWaitRequest {
 }
 
 /// Position in a wait queue. Dropping it leaves the queue, and wakes the next waiter for a lock
-/// if this one was woken.
+/// if this one was the first, or was woken.
 pub(crate) struct WaitHandle {
     queues: WaitTable,
     txn: Timestamp,
@@ -200,19 +202,19 @@ impl WaitTable {
         Ok(handle)
     }
 
-    /// Returns the first of these keys that another waiter must lock first, with the transactions
-    /// to wait for. The keys are free or shared. They are only computed if there are waiters.
-    pub(crate) fn blocking_waiter(
+    /// Returns those of these keys that another waiter must lock first, with the transactions to
+    /// wait for. The keys are free or shared. They are only computed if there are waiters.
+    pub(crate) fn blocking_waiters(
         &self,
         txn: Timestamp,
         is_shared: bool,
         keys: impl FnOnce() -> Vec<EncodedKey>,
-    ) -> Option<OlderWaiter> {
+    ) -> Vec<OlderWaiter> {
         let state = self.state();
         if state.queues.is_empty() {
-            return None;
+            return Vec::new();
         }
-        keys().iter().find_map(|key| {
+        let blocking_waiter = |key: &EncodedKey| {
             let queue = state.queues.get(key.as_bytes())?;
             let first = queue.waiters.front()?;
             if first.txn >= txn {
@@ -222,29 +224,29 @@ impl WaitTable {
             if first.is_woken {
                 return Some(wait(vec![first.txn]));
             }
-            // A holder is exempt: the exclusive waiter waits for it, so it would wait for itself.
-            let joins = is_shared && !first.is_shared && !queue.holders.contains(&txn);
-            joins.then(|| wait(queue.holders.clone()))
-        })
+            (is_shared && !first.is_shared).then(|| wait(queue.holders.clone()))
+        };
+        keys().iter().filter_map(blocking_waiter).collect()
     }
 
-    /// Returns the first of these keys that is kept for an older transaction.
-    pub(crate) fn kept_key<'k>(
+    /// Returns those of these keys that are kept for an older transaction.
+    pub(crate) fn kept_keys<'k>(
         &self,
         txn: Timestamp,
-        mut keys: impl Iterator<Item = &'k Key>,
+        keys: impl Iterator<Item = &'k Key>,
         now: Moment,
-    ) -> Option<OlderWaiter> {
+    ) -> Vec<OlderWaiter> {
         let state = self.state();
         if state.turns.is_empty() {
-            return None;
+            return Vec::new();
         }
-        keys.find_map(|key| {
+        let kept = keys.filter_map(|key| {
             let &(owner, until) = state.turns.get(key.encode().as_bytes())?;
             // The owner may never return, so this wait is no edge of a deadlock.
             let wait = || OlderWaiter { key: key.clone(), holders: Vec::new(), until: Some(until) };
             (owner < txn && now < until).then(wait)
-        })
+        });
+        kept.collect()
     }
 
     /// Notes that these keys are being locked, and so are kept for nobody.
@@ -282,9 +284,9 @@ impl WaitTable {
         }
     }
 
-    /// Wakes all waiters of a region that is no longer led here. They retry and get the routing
-    /// error.
-    pub(crate) fn on_leadership_lost(&self, region: RegionId) {
+    /// Wakes all waiters of a region, whose locks have gone without a log entry, or which is no
+    /// longer led here.
+    pub(crate) fn wake_all(&self, region: RegionId) {
         let woken = self.state().wake_region(region);
         for waker in woken {
             waker.wake();
@@ -480,12 +482,12 @@ impl Drop for WaitHandle {
         let position = queue.waiters.iter().position(|waiter| waiter.ticket == self.ticket);
         let position = position.expect("a waiter is in its queue");
         let own = queue.waiters.remove(position);
-        // The waiter may have blocked shared requests behind it.
-        let may_unblock = position == 0 && queue.waiters.front().is_some_and(|next| next.is_shared);
+        // Only the first waiter is sure to learn that the key is free, by a release or by its timer.
+        let was_first = position == 0 && !flaw::has(TxnFlaw::TimerPassesNoWakeupOn);
         let mut next = None;
         if queue.waiters.is_empty() {
             state.queues.remove(&self.stored);
-        } else if may_unblock || queue.region.is_some() && own.is_some_and(|own| own.is_woken) {
+        } else if queue.region.is_some() && (was_first || own.is_some_and(|own| own.is_woken)) {
             next = queue.waiters.front_mut().and_then(LockWaiter::wake);
         }
         drop(state);

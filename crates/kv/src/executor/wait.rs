@@ -2,8 +2,10 @@
 
 use futures_channel::oneshot;
 use kiva_base::error::Deadlock;
-use kiva_base::{Key, KeyError, LockInfo, Moment, RegionError, RegionId, Timestamp};
+use kiva_base::{Key, KeyError, LockInfo, Moment, RegionError, Timestamp};
+use kiva_raftstore::router::ReadView;
 use kiva_txn::flaw::{self, TxnFlaw};
+use kiva_txn::reader::MvccReader;
 
 use super::Shared;
 use crate::admission::{AdmissionClass, AdmissionPermit};
@@ -143,7 +145,7 @@ impl<'a> WriteWaiter<'a> {
         &mut self,
         command: &C,
         reply: &C::Reply,
-        region: RegionId,
+        view: &ReadView,
     ) -> Option<Blocker> {
         let request = command.lock_request()?;
         let refusal = (request.refusal_of)(reply);
@@ -151,7 +153,18 @@ impl<'a> WriteWaiter<'a> {
         let now = self.shared.clock.now();
         let queues = self.shared.concurrency.wait_table();
         let deadline = Some(deadline).filter(|deadline| now < *deadline);
-        let ahead = deadline.and_then(|_| self.ahead_of(command, &request, refusal, now));
+        let txn = command.start_ts();
+        // Those who are ahead wait for a holder, which therefore must not wait for them.
+        let is_wanted = |it: &OlderWaiter| {
+            let own = MvccReader::new(&*view.snapshot).own_lock(&it.key.encode(), txn);
+            !matches!(own, Ok(Some(_))) || flaw::has(TxnFlaw::HolderQueuesForItsKey)
+        };
+        let ahead = deadline.and_then(|_| match refusal {
+            Some(KeyError::Locked(lock)) => {
+                Some(OlderWaiter { key: lock.key.clone(), holders: lock.holders(), until: None })
+            }
+            _ => self.older_waiters(txn, &request, refusal, now).into_iter().find(is_wanted),
+        });
         let Some((deadline, OlderWaiter { key, holders, until })) = deadline.zip(ahead) else {
             match (refusal, &self.place) {
                 (None, _) => queues.end_turns(request.keys()),
@@ -160,7 +173,7 @@ impl<'a> WriteWaiter<'a> {
             }
             return None;
         };
-        let txn = command.start_ts();
+        let region = view.region.id;
         let tag = request.lock.map(|it| it.tag.clone()).unwrap_or_default();
         let is_shared = request.is_shared();
         let wait = LockWaitRequest { txn, is_shared, tag, region, key, holders, now };
@@ -175,27 +188,25 @@ impl<'a> WriteWaiter<'a> {
         Some(Blocker::Lock { lock, until: until.map_or(deadline, |end| end.min(deadline)) })
     }
 
-    /// Returns a key of the request that other transactions have, or get first.
-    fn ahead_of<C: WriteCommand>(
+    /// Returns the keys of a request that no lock refuses, but that older transactions get first.
+    fn older_waiters<Reply>(
         &self,
-        command: &C,
-        request: &LockRequest<'_, C::Reply>,
+        txn: Timestamp,
+        request: &LockRequest<'_, Reply>,
         refusal: Option<&KeyError>,
         now: Moment,
-    ) -> Option<OlderWaiter> {
+    ) -> Vec<OlderWaiter> {
         let queues = self.shared.concurrency.wait_table();
-        let txn = command.start_ts();
-        let kept = || queues.kept_key(txn, request.keys(), now);
+        let kept = || queues.kept_keys(txn, request.keys(), now);
         match refusal {
-            Some(KeyError::Locked(lock)) => {
-                Some(OlderWaiter { key: lock.key.clone(), holders: lock.holders(), until: None })
-            }
             None | Some(KeyError::Conflict { .. }) if self.place.is_some() => kept(),
-            None => kept().or_else(|| {
+            None => {
                 let stored = || request.keys().map(|key| key.encode()).collect();
-                queues.blocking_waiter(txn, request.is_shared(), stored)
-            }),
-            Some(_) => None,
+                let mut all = kept();
+                all.extend(queues.blocking_waiters(txn, request.is_shared(), stored));
+                all
+            }
+            Some(_) => Vec::new(),
         }
     }
 

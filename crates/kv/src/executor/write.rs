@@ -124,7 +124,7 @@ impl Executor {
                 None => outcome?,
             };
             shared.report_locks(&command, &reply);
-            blocker = waiter.queue_for_lock(&command, &reply, view.region.id);
+            blocker = waiter.queue_for_lock(&command, &reply, &view);
             if blocker.is_some() {
                 continue;
             }

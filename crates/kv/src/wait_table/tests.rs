@@ -53,7 +53,7 @@ fn a_released_lock_wakes_one_waiter_after_the_other() {
     release(&waits, "k");
     assert!(is_woken(&first) && !is_woken(&second));
 
-    // A cancelled waiter that was not woken wakes no other.
+    // A cancelled waiter that was neither first nor woken wakes no other.
     drop(second);
     assert!(!is_woken(&third));
     drop(first);
@@ -66,9 +66,9 @@ fn a_released_lock_wakes_one_waiter_after_the_other() {
 fn all_waiters_retry_when_leadership_is_lost() {
     let waits = WaitTable::default();
     let handles = [wait(&waits, 2, 1, "k"), wait(&waits, 3, 1, "k"), wait(&waits, 4, 1, "l")];
-    waits.on_leadership_lost(RegionId::new(3).expect("not zero"));
+    waits.wake_all(RegionId::new(3).expect("not zero"));
     assert!(!handles.iter().any(is_woken));
-    waits.on_leadership_lost(region());
+    waits.wake_all(region());
     assert!(handles.iter().all(is_woken));
 }
 
@@ -99,10 +99,8 @@ fn a_deadlock_is_rejected_with_its_cycle() {
 #[test]
 fn a_new_holder_may_cause_a_deadlock_with_a_later_waiter() {
     let waits = WaitTable::default();
-    let handles = [wait(&waits, 2, 1, "k"), wait(&waits, 5, 1, "k"), wait(&waits, 3, 1, "k")];
-    let [second, fifth, third] = handles;
-    // 2 gets the lock, and requests one of 3 before the other waiters have tried.
-    drop(second);
+    let [fifth, third] = [wait(&waits, 5, 1, "k"), wait(&waits, 3, 1, "k")];
+    // 2 gets the lock, and requests one of 3 before the waiters have tried.
     let _second = wait(&waits, 2, 3, "c");
     assert!(!is_woken(&third));
     let fifth = waits.enqueue(Some(fifth), wait_request(5, 2, "k"));
@@ -134,7 +132,7 @@ fn a_wait_in_a_deadlock_across_stores_is_ended() {
 fn waiters_go_by_age_and_only_an_older_transaction_overtakes_a_woken_one() {
     let waits = WaitTable::default();
     let keys = || vec![Key::from("j").encode(), Key::from("k").encode()];
-    let next = |txn| waits.blocking_waiter(Timestamp(txn), false, keys).map(|it| it.holders);
+    let next = |txn| waits.blocking_waiters(Timestamp(txn), false, keys).pop().map(|it| it.holders);
     let younger = wait(&waits, 5, 1, "k");
     let older = wait(&waits, 3, 1, "k");
     assert_eq!(next(9), None, "the waiter has not been woken");
@@ -152,7 +150,7 @@ fn a_key_is_kept_for_one_waiter_that_has_to_come_again() {
     let waits = WaitTable::default();
     let keys = [Key::from("k")];
     let start = Moment::default();
-    let is_kept = |txn, now| waits.kept_key(Timestamp(txn), keys.iter(), now).is_some();
+    let is_kept = |txn, now| !waits.kept_keys(Timestamp(txn), keys.iter(), now).is_empty();
     wait(&waits, 3, 1, "k").keep_turn(start);
     assert_eq!([2, 3, 4].map(|txn| is_kept(txn, start)), [false, false, true]);
 

@@ -129,6 +129,48 @@ fn a_waiter_keeps_its_place_while_its_client_requests_the_lock_again() {
     block_on(request(2, 12)).expect("the store works").expect("the key was kept");
 }
 
+/// The clock moves past the end of the turn, but not so far that any other wait would end.
+#[test]
+fn all_waiters_try_when_a_kept_key_is_not_taken() {
+    let store = Store::new();
+    let put = kiva_txn::MutationOp::Put("v".into());
+    store.write(requests::prewrite(&[("k", put)], 1)).expect("the store works").expect("no lock");
+    let [first, mut second, third] = [2, 3, 4].map(|txn| {
+        let request = PessimisticLock { for_update_ts: Timestamp(5), ..lock_request("k", txn) };
+        start_lock_wait(&store, request)
+    });
+    let commit =
+        Commit { keys: vec!["k".into()], start_ts: Timestamp(1), commit_ts: Timestamp(10) };
+    store.write(commit).expect("the store works").expect("it has the lock");
+    let conflicts = |waiter| matches!(block_on(waiter), Ok(Err(KeyError::Conflict { .. })));
+    assert!(conflicts(first));
+    // A wait for a kept key has no holder.
+    while !store.executor.lock_waits().is_empty() {
+        assert!(second.as_mut().now_or_never().is_none());
+    }
+    store.clock.advance(LOCK_WAIT_MAX / 10);
+    assert!(conflicts(second));
+    assert_eq!(store.executor.forgotten_waiter(), None);
+    assert!(conflicts(third));
+}
+
+#[test]
+fn a_holder_locks_its_key_again_while_an_older_waiter_is_awake() {
+    let store = Store::new();
+    lock(&store, "k", 9, Duration::ZERO).expect("the key is unlocked");
+    let [cancelled, _woken] = [2, 3].map(|txn| start_lock_wait(&store, lock_request("k", txn)));
+    drop(cancelled);
+    let mut again =
+        Box::pin(store.executor.lock(&store.ctx, lock_request("k", 9), WaitPolicy::DEFAULT));
+    let reply = loop {
+        if let Some(reply) = again.as_mut().now_or_never() {
+            break reply;
+        }
+        assert!(store.executor.lock_waits().iter().all(|wait| wait.txn != Timestamp(9)));
+    };
+    assert!(matches!(reply, Ok(Ok(_))), "{reply:?}");
+}
+
 /// The transaction that closes the cycle fails, and the other one continues.
 #[test]
 fn of_two_deadlocked_transactions_one_is_refused() {
@@ -399,4 +441,9 @@ fn a_thousand_transactions_share_a_lock_and_further_ones_wait() {
         share(txn).expect("there is room");
     }
     assert!(matches!(share(1_001), Err(KeyError::Locked(_))));
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::TimerPassesNoWakeupOn => all_waiters_try_when_a_kept_key_is_not_taken,
+    TxnFlaw::HolderQueuesForItsKey => a_holder_locks_its_key_again_while_an_older_waiter_is_awake,
 }
