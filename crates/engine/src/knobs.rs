@@ -27,7 +27,6 @@ kiva_base::knobs! {
     READAHEAD_BYTES_MAX: usize = 512,
     READAHEAD_MEMORY: usize = 1_024,
     DEAD_STRETCH_MIN: u64 = 4,
-    DELETED_STRETCH_MIN: u64 = 3,
     DEAD_STEPS_MAX: u64 = 64,
     DEAD_STRETCHES_MAX: usize = 2,
 

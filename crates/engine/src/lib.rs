@@ -41,6 +41,7 @@
 pub mod batch;
 pub mod cf;
 pub mod compaction_filter;
+pub mod flaw;
 pub mod flow_control;
 mod ingestion;
 pub mod knobs;
@@ -214,12 +215,13 @@ pub trait Iter: Send {
     /// Returns a bound up to which a reader of versions at `ts` may seek, in either order. A key
     /// whose versions would all lie strictly between the last pair and the bound has none above
     /// `ts`, and no value.
-    ///
-    /// The reader has stepped over `passed` such keys in a row, and asks after each. That tells the
-    /// engine where a compaction would speed up scans.
-    fn deleted_until(&mut self, _ts: Timestamp, _passed: u64) -> Option<Bytes> {
+    fn deleted_until(&self, _ts: Timestamp) -> Option<Bytes> {
         None
     }
+
+    /// Reports that a reader of versions has taken this many steps to pass keys without a value.
+    /// That tells the engine where a compaction may speed up scans.
+    fn report_deleted(&self, _keys: &KeyRange, _steps: u64) {}
 }
 
 /// Choice among the pairs of an iteration by the first bytes of their values.

@@ -238,18 +238,14 @@ pub const IDLE_MEMTABLE_SHARE: u64 = 16;
 /// Interval at which an idle engine flushes, because a few deletes may hide much data.
 pub const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Least dead entries in a stretch of keys that a scan reports.
+/// Least steps over dead entries in a stretch of keys that a scan reports.
 pub const DEAD_STRETCH_MIN: u64 = 128;
 
 /// Such a stretch has at least this many dead entries for each live one.
 pub const DEAD_STRETCH_DENSITY: u64 = 4;
 
-/// Least deleted keys in a row that a scan reports: more than two blocks have. It has to step
-/// through the block at either end in any case.
-pub const DELETED_STRETCH_MIN: u64 = 400;
-
-/// Steps over tombstones that cost as much as one deleted key, whose versions the reader decodes.
-pub const DELETED_KEY_STEPS: u64 = 16;
+/// Steps over tombstones that cost as much as one over a version, which the reader decodes.
+pub const VERSION_STEPS: u64 = 8;
 
 /// Stretches whose cost is tracked. The cheapest one makes room for another.
 pub const DEAD_STRETCHES_MAX: usize = 64;
@@ -258,8 +254,8 @@ pub const DEAD_STRETCHES_MAX: usize = 64;
 /// and so justify one.
 pub const DEAD_STEPS_MAX: u64 = 256 * 1024;
 
-/// Bytes of a memtable whose early flush costs as much as one more of those steps.
-pub const FLUSH_BYTES_PER_DEAD_STEP: u64 = 4;
+/// Bytes whose early flush or compaction costs as much as one more of those steps.
+pub const BYTES_PER_DEAD_STEP: u64 = 4;
 
 /// Default time in which the scrub reads all data once.
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);

@@ -107,8 +107,12 @@ impl Iter for CancellableIter {
         self.iter.seek(target)
     }
 
-    fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
-        self.iter.deleted_until(ts, passed)
+    fn deleted_until(&self, ts: Timestamp) -> Option<Bytes> {
+        self.iter.deleted_until(ts)
+    }
+
+    fn report_deleted(&self, keys: &KeyRange, steps: u64) {
+        self.iter.report_deleted(keys, steps);
     }
 }
 

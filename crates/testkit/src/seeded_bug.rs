@@ -3,6 +3,7 @@
 use std::fmt;
 
 use kiva_base::flaw::SeededFlaws;
+use kiva_engine::flaw::EngineFlaw;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_scheduler::flaw::SchedulerFlaw;
@@ -12,7 +13,7 @@ use crate::sim::cluster::SimConfig;
 
 /// Seeded bug that the simulator can run with.
 pub trait SeededBug: fmt::Debug + Sync {
-    /// Activates the bug in a cluster. One of transactions stays active on this thread.
+    /// Activates the bug in a cluster. One of transactions or of the engine stays active on this thread.
     fn plant(&self, config: &mut SimConfig);
 }
 
@@ -25,6 +26,12 @@ impl SeededBug for StoreFlaw {
 impl SeededBug for TxnFlaw {
     fn plant(&self, _: &mut SimConfig) {
         kiva_txn::flaw::plant(SeededFlaws::seeded_with(*self));
+    }
+}
+
+impl SeededBug for EngineFlaw {
+    fn plant(&self, _: &mut SimConfig) {
+        kiva_engine::flaw::plant(SeededFlaws::seeded_with(*self));
     }
 }
 
@@ -49,6 +56,7 @@ pub fn find(name: &str) -> Option<&'static dyn SeededBug> {
     }
     among(StoreFlaw::ALL, name)
         .or_else(|| among(TxnFlaw::ALL, name))
+        .or_else(|| among(EngineFlaw::ALL, name))
         .or_else(|| among(SchedulerFlaw::ALL, name))
         .or_else(|| among(EtcdFlaw::ALL, name))
 }

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::panic::{UnwindSafe, catch_unwind};
 
 use kiva_base::flaw::SeededFlaws;
+pub use kiva_engine::flaw::EngineFlaw;
 pub use kiva_raftstore::flaw::StoreFlaw;
 #[cfg(feature = "placement")]
 pub use kiva_scheduler::flaw::SchedulerFlaw;
@@ -71,4 +72,5 @@ pub fn active<F: Any + Copy + PartialEq>() -> SeededFlaws<F> {
 fn activate(bug: impl Any) {
     ACTIVE.set(Box::new(bug));
     kiva_txn::flaw::plant(active());
+    kiva_engine::flaw::plant(active());
 }

@@ -29,6 +29,8 @@ pub(crate) struct Cursor<'a> {
     eager_seeks: usize,
     /// Keys in a row that were passed by a seek.
     sought_keys: usize,
+    /// Steps so far, and seeks at their cost in steps.
+    steps: u64,
 }
 
 impl<'a> Cursor<'a> {
@@ -50,6 +52,7 @@ impl<'a> Cursor<'a> {
             current,
             eager_seeks: 0,
             sought_keys: 0,
+            steps: 0,
         })
     }
 
@@ -60,6 +63,7 @@ impl<'a> Cursor<'a> {
 
     /// Moves to the next pair.
     pub(crate) fn advance(&mut self) -> Result<(), TxnError> {
+        self.steps += 1;
         self.current = self.iter.next()?;
         Ok(())
     }
@@ -103,13 +107,34 @@ impl<'a> Cursor<'a> {
     }
 
     /// See [`Iter::deleted_until`].
-    pub(crate) fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
-        self.current.as_ref().and_then(|_| self.iter.deleted_until(ts, passed))
+    pub(crate) fn deleted_until(&self, ts: Timestamp) -> Option<Bytes> {
+        self.current.as_ref().and_then(|_| self.iter.deleted_until(ts))
+    }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// Reports the steps over keys without a value: from the key `first` up to the key `next`, or to
+    /// the end of the range. See [`Iter::report_deleted`].
+    pub(crate) fn report_deleted(&self, first: &[u8], next: Option<&[u8]>, steps: u64) {
+        let range = &self.range;
+        let keys = match self.order {
+            Order::Forward => KeyRange::new(first.to_vec(), next.unwrap_or(range.end()).to_vec()),
+            Order::Reverse => {
+                let start = next.map_or_else(|| range.start().to_vec(), end_of_records);
+                KeyRange::new(start, end_of_records(first))
+            }
+        };
+        if let Some(keys) = keys {
+            self.iter.report_deleted(&keys, steps);
+        }
     }
 
     /// Seeks to `target`, which lies beyond the current key. Forward, this is the first key at or
     /// above it; in reverse, the first key below it.
     pub(crate) fn seek(&mut self, target: Vec<u8>) -> Result<(), TxnError> {
+        self.steps += STEPS_BEFORE_SEEK.get() as u64;
         if self.order == Order::Forward && self.iter.seek(&target)? {
             return self.advance();
         }

@@ -6,6 +6,7 @@ pub(crate) mod measure;
 mod merge;
 pub(crate) mod picker;
 pub(crate) mod range;
+pub(crate) mod read_triggered;
 mod reclaim;
 
 use std::collections::BTreeSet;

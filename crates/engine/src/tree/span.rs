@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
+use kiva_base::key::prefix_end;
 
+use super::format::bloom::prefix;
 use crate::Cf;
 
 /// Returns the stored form of a key.
@@ -89,6 +91,13 @@ impl KeySpan {
         let mut start = self.start;
         let until = |end: Bytes| Self { start: std::mem::replace(&mut start, end.clone()), end };
         keys.chain([self.end]).map(until).collect()
+    }
+
+    /// Widens the span so that it does not divide the versions of a key.
+    pub(crate) fn with_all_versions(&self) -> Self {
+        let start = prefix(&self.start).map_or(self.start.len(), <[u8]>::len);
+        let divided = prefix(&self.end).filter(|it| it.len() < self.end.len());
+        Self { start: self.start.slice(..start), end: divided.map_or(self.end.clone(), prefix_end) }
     }
 
     /// Returns the smallest span that covers both.

@@ -8,7 +8,7 @@ use kiva_base::api_version::ApiVersion;
 use kiva_base::{Key, KeyRange, Timestamp, split_mix};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine, TreeStep};
-use kiva_engine::{Cf, Engine, Order, WriteBatch};
+use kiva_engine::{Cf, Engine, Order, WriteBatch, count_steps};
 use kiva_kv::GcCompactionFilter;
 use kiva_txn::write::{Write, WriteKind};
 use kiva_txn::{MutationOp, Pair, ReadRules, Scan, ScanStream};
@@ -86,10 +86,73 @@ fn scans_soon_skip_deleted_keys_in_both_directions_and_the_engine_comes_to_rest(
             assert_eq!(first, Some(key(live)));
             blocks
         }));
-        // The compaction leaves a few keys at either end of the stretch in their runs.
         assert!(blocks[0] > 300 && blocks[10..].iter().all(|it| *it <= 12), "{blocks:?}");
         assert_eq!((tree.stats().flushes, tree.stats().compactions), (2, 2));
     }
+}
+
+/// Returns the steps of a search for the first key, whose reports the engine then serves.
+fn steps_to_first_key(tree: &TreeEngine, order: Order, version: u64) -> u64 {
+    let request = Scan { order, version: Timestamp(version), limit: 1, ..Scan::default() };
+    let (_, steps) = count_steps(|| scan(tree, &request));
+    tree.settle().expect("the disk works");
+    steps
+}
+
+#[test]
+fn the_head_of_a_queue_stays_as_cheap_as_at_first() {
+    const BATCH: u64 = 250;
+    const ROUNDS: u64 = 80;
+    // With the small size the deleted keys fill many tables, and with the large one they share one.
+    for (table_bytes, tables_max) in [(16 << 10, u64::MAX), (64 << 20, 3)] {
+        let (tree, _directory) = open_tree(table_bytes);
+        tree.write(&versions(0..ROUNDS * BATCH + 1, WriteKind::Put, 10, 1)).unwrap();
+        tree.compact().unwrap();
+        for round in 0..ROUNDS {
+            let taken = round * BATCH..(round + 1) * BATCH;
+            tree.write(&versions(taken, WriteKind::Delete, 20, 0)).unwrap();
+            steps_to_first_key(&tree, Order::Forward, 30);
+            let steps = steps_to_first_key(&tree, Order::Forward, 30);
+            assert!(steps < 2 * BATCH, "{steps} steps in round {round}");
+        }
+        assert!(tree.client_files().len() as u64 <= tables_max, "{:?}", tree.client_files());
+    }
+}
+
+/// No single run has a long stretch of them.
+#[test]
+fn polls_of_an_emptied_queue_with_random_ids_get_cheap() {
+    const COUNT: u64 = 30_000;
+    for order in ORDERS {
+        let (tree, _directory) = open_tree(64 << 20);
+        let finish = |job| {
+            tree.write(&versions(job..job + 1, WriteKind::Put, 10, 100)).unwrap();
+            tree.write(&versions(job..job + 1, WriteKind::Delete, 20, 0)).unwrap();
+        };
+        for job in (0..COUNT).filter(|job| job % 100 != 0) {
+            finish(job);
+        }
+        tree.compact().unwrap();
+        for job in (0..COUNT).step_by(100) {
+            finish(job);
+        }
+        let steps = [(); 2].map(|()| steps_to_first_key(&tree, order, 30));
+        assert!(steps[0] > 3_000 && steps[1] < 100, "{steps:?}");
+    }
+}
+
+#[test]
+fn scans_that_no_compaction_can_help_cause_only_one() {
+    let (tree, _directory) = open_tree(64 << 20);
+    for ts in 2..=18 {
+        tree.write(&versions(0..1_000, WriteKind::Put, ts, 1)).unwrap();
+    }
+    tree.write(&versions(0..1_000, WriteKind::Delete, 20, 0)).unwrap();
+    tree.write(&versions(0..1_000, WriteKind::Put, 40, 1)).unwrap();
+    for order in ORDERS.repeat(4) {
+        assert!(steps_to_first_key(&tree, order, 30) > 1_000);
+    }
+    assert_eq!(tree.stats().compactions, 1);
 }
 
 #[test]
@@ -226,4 +289,7 @@ fn a_scan_reads_the_data_blocks_if_the_heads_are_damaged() {
 
 kiva_testkit::witnesses! {
     TxnFlaw::ScanSkipsLaterDeletes => an_older_snapshot_still_has_the_keys_that_were_deleted_later,
+    TxnFlaw::SkipEndsDeletedKeys => polls_of_an_emptied_queue_with_random_ids_get_cheap,
+    EngineFlaw::DeletedKeysStayInTinyTables => the_head_of_a_queue_stays_as_cheap_as_at_first,
+    EngineFlaw::StretchCompactedAgain => scans_that_no_compaction_can_help_cause_only_one,
 }

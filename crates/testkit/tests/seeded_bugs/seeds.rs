@@ -16,6 +16,7 @@ pub(crate) fn find(
 ) -> Result<String, String> {
     let found = seeds.find_map(|seed| Some((seed, run(seed, &|config| bug.plant(config)).err()?)));
     kiva_txn::flaw::plant(SeededFlaws::NONE);
+    kiva_engine::flaw::plant(SeededFlaws::NONE);
     let (seed, RunFailure(failure)) = found.ok_or("not found")?;
     run(seed, &|_| {}).map_err(|own| format!("seed {seed} fails without the bug: {own}"))?;
     Ok(format!("seed {seed}, {}", failure.lines().next().unwrap_or_default()))

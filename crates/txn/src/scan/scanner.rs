@@ -6,6 +6,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use kiva_api::store::{Pair, Scan};
 use kiva_base::error::{KeyError, LockKind};
 use kiva_base::{EncodedKey, Key, KeyRange, Timestamp, codec};
+use kiva_engine::knobs::DEAD_STRETCH_MIN;
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::cursor::Cursor;
@@ -57,8 +58,16 @@ pub(super) struct Scanner<'a> {
     key: Vec<u8>,
     /// Buffer for returned keys, which share one allocation.
     user_keys: BytesMut,
-    /// Number of deleted keys that the scan has just stepped over.
-    passed: u64,
+    deleted: DeletedKeys,
+}
+
+/// Keys without a value that a scan has just passed.
+#[derive(Default)]
+struct DeletedKeys {
+    /// Empty if there are none.
+    first: Vec<u8>,
+    /// Steps of the cursor of records over them.
+    steps: u64,
 }
 
 impl<'a> Scanner<'a> {
@@ -84,7 +93,7 @@ impl<'a> Scanner<'a> {
             legacy_values: LongValues::new(view, range, mode.order, ValueFamily::Default),
             key: Vec::new(),
             user_keys: BytesMut::new(),
-            passed: 0,
+            deleted: DeletedKeys::default(),
         })
     }
 
@@ -98,7 +107,7 @@ impl<'a> Scanner<'a> {
         while self.advance_to_next_key()? {
             let answer = match self.take_short_value()? {
                 Some(value) => {
-                    self.passed = 0;
+                    self.end_deleted_keys();
                     Ok(Some(value))
                 }
                 None => self.read_and_skip()?,
@@ -113,7 +122,20 @@ impl<'a> Scanner<'a> {
                 Err(refusal) => return Ok(Some(Err(refusal))),
             }
         }
+        self.end_deleted_keys();
         Ok(None)
+    }
+
+    /// Ends the deleted keys before the current key, and tells the engine if they were costly.
+    #[inline]
+    fn end_deleted_keys(&mut self) {
+        let DeletedKeys { first, steps } = &mut self.deleted;
+        if !first.is_empty() && DEAD_STRETCH_MIN.is_reached(*steps) {
+            let next = Some(&*self.key).filter(|key| !key.is_empty());
+            self.records.report_deleted(first, next, *steps);
+        }
+        first.clear();
+        *steps = 0;
     }
 
     /// Moves to the next key that has a lock or a record. Returns false at the end.
@@ -180,30 +202,35 @@ impl<'a> Scanner<'a> {
 
     /// Reads the current key, and moves past it and the deleted keys that the engine knows of.
     fn read_and_skip(&mut self) -> Result<KeyResult<Option<Bytes>>, TxnError> {
+        let steps_before = self.records.steps();
         let bound = self.deleted_until();
-        let starts_too_new = self.record_ts() > Some(self.mode.version);
+        // No compaction makes a key skippable that was written later.
+        let is_too_new = self.record_ts() > Some(self.mode.version);
         let answer = self.read()?;
-        // No compaction makes a key with newer versions skippable. In reverse they come last.
-        let is_deleted = matches!(answer, Ok(None))
-            && !starts_too_new
-            && self.record_ts() <= Some(self.mode.version);
-        self.passed = if is_deleted { self.passed + 1 } else { 0 };
+        let is_deleted = matches!(answer, Ok(None)) && !is_too_new;
+        if !is_deleted {
+            self.end_deleted_keys();
+        } else if self.deleted.first.is_empty() {
+            self.deleted.first.extend_from_slice(&self.key);
+        }
         self.skip_current_key()?;
         if let Some(bound) = bound {
             self.skip_to_key_at(&bound)?;
+        }
+        if is_deleted {
+            self.deleted.steps += self.records.steps() - steps_before;
         }
         Ok(answer)
     }
 
     /// Returns the bound of the deleted keys that follow the current one. Asks only among such.
-    fn deleted_until(&mut self) -> Option<Bytes> {
+    fn deleted_until(&self) -> Option<Bytes> {
         // If the key has only a lock, the cursor is at the next one, which the bound leaves out.
-        if self.passed == 0 || self.record_ts().is_none() {
+        if self.deleted.first.is_empty() || self.record_ts().is_none() {
             return None;
         }
         let is_flawed = flaw::has(TxnFlaw::ScanSkipsLaterDeletes);
-        let version = if is_flawed { Timestamp::MAX } else { self.mode.version };
-        self.records.deleted_until(version, self.passed)
+        self.records.deleted_until(if is_flawed { Timestamp::MAX } else { self.mode.version })
     }
 
     /// Moves the cursor of records to a bound, or to the key among whose records that lies.
@@ -219,7 +246,9 @@ impl<'a> Scanner<'a> {
             Order::Reverse => *stored < *target,
         };
         if !self.records.step_until(is_reached)? {
-            self.passed = 0;
+            if flaw::has(TxnFlaw::SkipEndsDeletedKeys) {
+                self.deleted = DeletedKeys::default();
+            }
             self.records.seek(target)?;
         }
         Ok(())

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use crate::knobs::DEAD_STEPS_MAX;
 use crate::limits::{IDLE_DELAY, IDLE_FLUSH_INTERVAL, IDLE_MEMTABLE_SHARE};
 use crate::tree::Shared;
 use crate::tree::compaction::CompactionOutcome;
 use crate::tree::compaction::dead_data::EngineLoad;
-use crate::tree::compaction::range::SpanScope;
 use crate::tree::error::Result;
 use crate::{Cf, EngineError};
 
@@ -70,21 +68,10 @@ impl Shared {
     }
 
     fn repair_and_compact(&self) -> Result<CompactionOutcome> {
-        let reports = &self.store.reports;
-        if reports.take_flush_request() && self.views.current().memtables[0].add_dead_steps(0) {
-            self.flush_early()?;
-        }
         if self.quarantines_damage() {
             self.repair_files()?;
         }
-        while let Some(span) = reports.take_dead_stretch() {
-            // Without space it is left until scans have paid for it again.
-            if self.compact_span(span.clone(), SpanScope::Exact)? == CompactionOutcome::Blocked {
-                reports.on_dead_stretch(span, DEAD_STEPS_MAX.get());
-                return Ok(CompactionOutcome::Blocked);
-            }
-        }
-        Ok(CompactionOutcome::Done)
+        self.compact_stretches()
     }
 
     fn on_maintenance_error(&self, error: EngineError) -> Result<CompactionOutcome> {

@@ -23,7 +23,8 @@ impl Compaction {
     pub(super) fn slice(version: &Arc<TreeVersion>, span: &KeySpan, bytes: u64) -> Option<Self> {
         let runs = &version.levels_of(&span.start).0;
         let ends = runs.iter().filter_map(|(_, run)| end_after(run, span, bytes));
-        let span = KeySpan { end: ends.fold(&span.end, Ord::min).clone(), ..span.clone() };
+        let slice = KeySpan { end: ends.fold(&span.end, Ord::min).clone(), ..span.clone() };
+        let span = slice.with_all_versions().intersect(span);
         let within = |run: &SortedRun| Arc::new(run.overlapping(&span).cloned().collect());
         let inputs = Vec::from_iter(runs.iter().map(|(height, run)| (*height, within(run))));
         let has_table = inputs.iter().any(|(_, run): &(_, Arc<SortedRun>)| run.count > 0);

@@ -2,6 +2,7 @@
 //!
 //! A table ends with its family and at its target size. It ends earlier at a region, so that moving
 //! the region removes whole files, and where it would overlap too many tables of the next level.
+//! It may grow to twice its size to keep the versions of a key together.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,6 +17,7 @@ use crate::limits::{
 };
 use crate::stats::WriteJob;
 use crate::tree::error::Result;
+use crate::tree::format::bloom::prefix;
 use crate::tree::format::legacy::LegacyWriter;
 use crate::tree::format::table::{Sstable, TableWriter};
 use crate::tree::read::cursor::StoredValue;
@@ -167,9 +169,16 @@ impl RunWriter {
         }
         let overlap_end =
             table.overlap_end.as_deref().filter(|_| size >= self.table_bytes / OVERLAP_CUT_SHARE);
-        size >= self.table_bytes
-            || *key >= *table.end
-            || OVERLAPPING_TABLES_MAX.crossed_if(overlap_end.is_some_and(|end| key >= end))
+        let is_due = size >= self.table_bytes
+            || OVERLAPPING_TABLES_MAX.crossed_if(overlap_end.is_some_and(|end| key >= end));
+        // Scans skip the versions of a deleted key only in the table that has its delete.
+        let is_amid_versions = || match &table.writer {
+            AnyTableWriter::Current(it) => {
+                prefix(key).is_some_and(|key| it.last_key().starts_with(key))
+            }
+            AnyTableWriter::Legacy(_) => false,
+        };
+        *key >= *table.end || is_due && (size >= 2 * self.table_bytes || !is_amid_versions())
     }
 
     /// Returns the compression of data that is rarely rewritten.

@@ -26,12 +26,44 @@ struct State {
     /// Files of which a read has failed, so that each is logged once.
     ever_failed: BTreeSet<u64>,
     is_salvage: bool,
-    /// Spans of tables, with the steps that scans have taken over their dead entries.
-    stretches: Vec<(KeySpan, u64)>,
-    is_flush_wanted: bool,
+    /// The most costly first.
+    stretches: Vec<StretchCost>,
     /// True if there is work that [`ReadReports::wait`] has not announced.
     is_due: bool,
     is_closed: bool,
+}
+
+/// Steps that scans have taken over the dead entries of a span.
+pub(crate) struct StretchCost {
+    pub(crate) span: KeySpan,
+    pub(crate) entries: DeadEntries,
+    pub(crate) steps: u64,
+    /// Steps from which its compaction is considered.
+    due_at: u64,
+}
+
+/// Kind of the entries that a scan has stepped over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeadEntries {
+    /// Tombstones and expired values, which a compaction drops.
+    Droppable,
+    /// Versions of deleted keys. They stay until garbage collection, in blocks that scans skip.
+    Versions,
+}
+
+impl StretchCost {
+    pub(crate) fn new(span: KeySpan, entries: DeadEntries, steps: u64) -> Self {
+        Self { span, entries, steps, due_at: DEAD_STEPS_MAX.get() }
+    }
+
+    /// Returns the stretch for another look, once it has cost some more.
+    pub(crate) fn postponed(self) -> Self {
+        Self { due_at: self.steps + DEAD_STEPS_MAX.get(), ..self }
+    }
+
+    fn is_due(&self) -> bool {
+        self.steps >= self.due_at
+    }
 }
 
 impl ReadReports {
@@ -82,49 +114,40 @@ impl ReadReports {
         self.state().damaged.remove(&id);
     }
 
-    /// Adds the steps of a scan over dead entries in tables.
-    pub(crate) fn on_dead_stretch(&self, mut span: KeySpan, mut steps: u64) {
+    /// Adds a stretch to the known ones that it overlaps.
+    pub(crate) fn on_stretch(&self, mut stretch: StretchCost) {
         let mut state = self.state();
-        let reported = span.clone();
-        for (other, earlier) in state.stretches.extract_if(.., |it| it.0.overlaps(&reported)) {
-            span = span.union(other);
-            steps += earlier;
+        let reported = stretch.span.clone();
+        let entries = stretch.entries;
+        let is_same = |it: &mut StretchCost| it.entries == entries && it.span.overlaps(&reported);
+        for earlier in state.stretches.extract_if(.., is_same) {
+            stretch.span = stretch.span.union(earlier.span);
+            stretch.steps += earlier.steps;
+            stretch.due_at = stretch.due_at.max(earlier.due_at);
         }
-        let position = state.stretches.partition_point(|(_, other)| *other > steps);
         if DEAD_STRETCHES_MAX.is_reached(state.stretches.len()) {
             state.stretches.pop();
         }
-        let position = position.min(state.stretches.len());
-        state.stretches.insert(position, (span, steps));
-        if DEAD_STEPS_MAX.is_reached(steps) {
+        let is_due = DEAD_STEPS_MAX.crossed_if(stretch.is_due());
+        let position = state.stretches.partition_point(|other| other.steps > stretch.steps);
+        state.stretches.insert(position, stretch);
+        if is_due {
             self.wake(state);
         }
     }
 
-    /// Removes the stretch that has cost the most, if that justifies its compaction.
-    pub(crate) fn take_dead_stretch(&self) -> Option<KeySpan> {
+    /// Removes the most costly stretch that is due.
+    pub(crate) fn take_due_stretch(&self) -> Option<StretchCost> {
         let stretches = &mut self.state().stretches;
-        let is_due = stretches.first().is_some_and(|(_, steps)| *steps >= DEAD_STEPS_MAX.get());
-        is_due.then(|| stretches.remove(0).0)
+        stretches.iter().position(StretchCost::is_due).map(|position| stretches.remove(position))
     }
 
     /// Makes all stretches due, as if their scans had been repeated often enough.
     pub(crate) fn make_stretches_due(&self) {
-        for (_, steps) in &mut self.state().stretches {
-            *steps = u64::MAX / 2;
+        for stretch in &mut self.state().stretches {
+            stretch.steps = u64::from(u32::MAX);
+            stretch.due_at = 0;
         }
-    }
-
-    /// Asks for a look at the dead entries of the active memtable.
-    pub(crate) fn request_flush(&self) {
-        let mut state = self.state();
-        if !std::mem::replace(&mut state.is_flush_wanted, true) {
-            self.wake(state);
-        }
-    }
-
-    pub(crate) fn take_flush_request(&self) -> bool {
-        std::mem::take(&mut self.state().is_flush_wanted)
     }
 
     /// Waits for new work. Returns false once the engine closes.

@@ -21,8 +21,9 @@ mod writer;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_base::Timestamp;
 
-pub(crate) use self::cursor::{ScanState, TableCursor};
+pub(crate) use self::cursor::{ScanState, TableCursor, nearer};
 use self::deleted::DeletedSince;
 use self::stats::TableStats;
 pub(crate) use self::writer::TableWriter;
@@ -91,6 +92,17 @@ impl Sstable {
     pub(crate) fn files(&self) -> impl Iterator<Item = (&Arc<TreeFile>, u64)> {
         let blobs = self.blobs.iter().map(|(file, bytes)| (file, *bytes));
         std::iter::once((&self.file, self.totals.bytes)).chain(blobs)
+    }
+
+    /// Returns true if it has all entries of its file.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.span.covers(&self.file.meta.span)
+    }
+
+    /// Returns true if all its keys are known to be [deleted] at `ts`. A part of a file may have
+    /// lost the delete of its first key.
+    pub(crate) fn is_deleted_at(&self, ts: Timestamp) -> bool {
+        self.stats.deleted_since.get().is_some_and(|it| it.holds_at(ts)) && self.is_whole()
     }
 
     pub(crate) fn uses_file(&self, id: u64) -> bool {

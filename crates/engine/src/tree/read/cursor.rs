@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_base::Timestamp;
 
 use crate::Order;
+use crate::flaw::{self, EngineFlaw};
 use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::blob::BlobPointer;
 use crate::tree::format::block::ValueKind;
 use crate::tree::format::legacy::LegacyCursor;
-use crate::tree::format::table::{ScanState, Sstable, TableCursor};
+use crate::tree::format::table::{ScanState, Sstable, TableCursor, nearer};
 use crate::tree::span::KeySpan;
 use crate::tree::version::run::SortedRun;
 use crate::tree::write::memtable::MemtableCursor;
@@ -161,16 +163,33 @@ impl RunCursor {
         }
     }
 
-    /// Returns the position in a table of the current format, if the cursor is in one.
-    pub(crate) fn in_table(&self) -> Option<&TableCursor> {
-        match &self.at {
-            CursorPosition::Table(cursor) => Some(cursor),
-            CursorPosition::Memtable(_) | CursorPosition::Legacy(_) => None,
+    /// Returns the key up to which the entries ahead are deleted at `ts`, but none beyond `limit`.
+    /// `None` if the current block is not. Reads nothing.
+    pub(crate) fn deleted_until<'a>(
+        &'a self,
+        ts: Timestamp,
+        order: Order,
+        limit: &'a [u8],
+    ) -> Option<&'a [u8]> {
+        let CursorPosition::Table(cursor) = &self.at else { return None };
+        let in_table = cursor.deleted_until(ts, order, limit)?;
+        let Some((run, table_bound)) = &self.rest else { return Some(in_table) };
+        if in_table != table_bound
+            || !cursor.table.is_whole()
+            || flaw::has(EngineFlaw::DeletedKeysStayInTinyTables)
+        {
+            return Some(in_table);
         }
-    }
-
-    pub(crate) fn is_in_memtable(&self) -> bool {
-        matches!(self.at, CursorPosition::Memtable(_))
+        let mut bound = in_table;
+        while bound != limit {
+            let next = match order {
+                Order::Forward => run.first_from(bound),
+                Order::Reverse => run.last_before(bound),
+            };
+            let Some(table) = next.filter(|it| it.is_deleted_at(ts)) else { break };
+            bound = nearer(order, order.orient(&table.span.start, &table.span.end).1, limit);
+        }
+        Some(bound)
     }
 
     /// Estimates the bytes that the entry takes in its table file, and in a blob file.

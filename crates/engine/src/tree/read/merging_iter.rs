@@ -13,6 +13,7 @@ use super::cursor::RunCursor;
 use crate::Order;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
+use crate::tree::format::bloom::prefix;
 use crate::tree::format::table::ScanState;
 use crate::tree::span::KeySpan;
 use crate::tree::version::run::SortedRun;
@@ -83,19 +84,14 @@ impl MergingIter {
         Ok(current.map(|(source, cursor)| MergedEntry { cursor, source: *source, reader }))
     }
 
-    /// Returns the cursor of the last entry, and that of the source whose entries come next.
-    pub(crate) fn nearest(&self) -> Option<(&RunCursor, Option<&RunCursor>)> {
-        let ((_, current), others) = self.cursors.split_last().filter(|_| self.has_started)?;
-        Some((current, others.last().map(|(_, next)| &**next)))
-    }
-
     /// See [`Iter::deleted_until`](crate::Iter::deleted_until).
     pub(crate) fn deleted_until(&self, ts: Timestamp) -> Option<&[u8]> {
-        let (current, next) = self.nearest()?;
+        let ((_, current), others) = self.cursors.split_last().filter(|_| self.has_started)?;
         let ScanState { span, order, .. } = &self.scan;
         let (_, far_bound) = order.orient(&span.start, &span.end);
-        // A table knows only its own versions. Any entry of another source may revive a key.
-        current.in_table()?.deleted_until(ts, *order, next.map_or(far_bound, RunCursor::key))
+        // A run knows only its own versions. Any entry of another source may revive a key.
+        let limit = others.last().map_or(&**far_bound, |(_, next)| next.key());
+        current.deleted_until(ts, *order, limit).filter(|it| prefix(it) != prefix(current.key()))
     }
 
     /// Returns true if [`Self::seek`] may be called.

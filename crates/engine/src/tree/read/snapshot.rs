@@ -9,12 +9,13 @@ use super::cursor::{RunCursor, StoredValue};
 use super::dead_stretch::DeadStretch;
 use super::merging_iter::{MergedEntry, MergingIter};
 use super::super_version::{CurrentView, LocalVersion};
-use crate::limits::KEY_SIZE_MAX;
+use crate::limits::{KEY_SIZE_MAX, VERSION_STEPS};
 use crate::tree::SeqNo;
 use crate::tree::error::{Result, damaged};
 use crate::tree::files::reader::BlockReader;
-use crate::tree::format::bloom::{KeyHash, prefix};
-use crate::tree::format::table::{ScanState, TableCursor};
+use crate::tree::files::reports::{DeadEntries, StretchCost};
+use crate::tree::format::bloom::KeyHash;
+use crate::tree::format::table::ScanState;
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
 use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter, non_blocking};
@@ -40,7 +41,7 @@ impl TreeSnapshot {
         let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened };
         let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
         let entries = MergingIter::new(scan);
-        Box::new(TreeIter { entries, cf, rest: None, state, dead: None, deleted: None, snapshot })
+        Box::new(TreeIter { entries, cf, rest: None, state, dead: None, snapshot })
     }
 
     /// Returns the sequence numbers that are visible at a key. Tables count as zero.
@@ -156,8 +157,6 @@ struct TreeIter {
     rest: Option<KeySpan>,
     state: IterState,
     dead: Option<DeadStretch>,
-    /// Keys whose versions the reader has found to be deleted.
-    deleted: Option<DeadStretch>,
     /// Dropped after the cursors, which therefore are not the last owners of a table.
     snapshot: TreeSnapshot,
 }
@@ -264,32 +263,26 @@ impl Iter for TreeIter {
         Ok(true)
     }
 
-    fn deleted_until(&mut self, ts: Timestamp, passed: u64) -> Option<Bytes> {
+    fn deleted_until(&self, ts: Timestamp) -> Option<Bytes> {
         let is_open = matches!(self.state, IterState::Open);
-        let (current, next) = self.entries.nearest().filter(|_| is_open)?;
-        if let Some(ended) = self.deleted.take_if(|_| passed <= 1) {
-            ended.report_deleted(&self.snapshot.view);
-        }
-        // No compaction helps while a key has a version in a memtable. In reverse that comes last.
-        let is_same_key = |it: &&RunCursor| prefix(it.key()) == prefix(current.key());
-        let newest = next.filter(|it| it.is_in_memtable()).filter(is_same_key).unwrap_or(current);
-        // Nor does it help among heads, which a scan skips only by whole partitions.
-        if !newest.in_table().is_some_and(TableCursor::is_at_head) {
-            self.deleted.get_or_insert_with(|| DeadStretch::new(current)).add_deleted(newest);
-        }
-        let bound = self.entries.deleted_until(ts)?;
-        let bound = Some(bound).filter(|bound| prefix(bound) != prefix(current.key()))?;
+        let bound = is_open.then(|| self.entries.deleted_until(ts)).flatten()?;
         let bound = bound.strip_prefix(&[self.cf.byte()]).filter(|bound| !bound.is_empty())?;
         Some(Bytes::copy_from_slice(bound))
+    }
+
+    fn report_deleted(&self, keys: &KeyRange, steps: u64) {
+        let view = &self.snapshot.view;
+        if !view.is_outdated() {
+            let span = KeySpan::of(self.cf, keys);
+            let stretch = StretchCost::new(span, DeadEntries::Versions, steps * VERSION_STEPS);
+            view.store.reports.on_stretch(stretch);
+        }
     }
 }
 
 impl Drop for TreeIter {
     fn drop(&mut self) {
         self.entries.scan.reader.report(&self.snapshot.view.store);
-        if let Some(ended) = self.deleted.take() {
-            ended.report_deleted(&self.snapshot.view);
-        }
         if let Some(ended) = self.dead.take() {
             ended.report(&self.snapshot.view);
         }

@@ -46,11 +46,17 @@ impl Shared {
         self.flush_before(active, &flushing)
     }
 
-    /// Hands the active memtable to the flush thread before it is full, unless flushes or
-    /// compactions are behind.
-    pub(crate) fn flush_early(&self) -> Result<()> {
+    /// Returns false while flushes or compactions are behind.
+    pub(crate) fn may_flush_early(&self) -> bool {
         let view = self.views.current();
-        if view.memtables.len() == 1 && view.version.l0_runs() < L0_RUNS_URGENT.get() {
+        view.memtables.len() == 1 && view.version.l0_runs() < L0_RUNS_URGENT.get()
+    }
+
+    /// Hands the active memtable to the flush thread before it is full, if it [may].
+    ///
+    /// [may]: Self::may_flush_early
+    pub(crate) fn flush_early(&self) -> Result<()> {
+        if self.may_flush_early() {
             self.seal(0, 0)?;
             self.background.request_flush();
         }

@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::skip_list::{KeyStart, MemtableEntry, NODE_SIZE, NodeNumber, SkipList, key_start};
-use crate::knobs::{DEAD_STEPS_MAX, STEPS_BEFORE_SEEK};
+use crate::knobs::STEPS_BEFORE_SEEK;
 use crate::limits::{
-    FLUSH_BYTES_PER_DEAD_STEP, MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX,
-    RANGE_TOMBSTONES_MAX,
+    MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX,
 };
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::table::{Lookup, ScanState};
@@ -45,8 +44,6 @@ pub(crate) struct Memtable {
     size: AtomicU64,
     separable_bytes: AtomicU64,
     hidden_bytes: AtomicU64,
-    /// Steps of scans over long stretches of its dead entries.
-    dead_steps: AtomicU64,
 }
 
 /// Keys with the same part of their hash.
@@ -87,7 +84,6 @@ impl Memtable {
             size: 0.into(),
             separable_bytes: 0.into(),
             hidden_bytes: 0.into(),
-            dead_steps: 0.into(),
         })
     }
 
@@ -102,13 +98,6 @@ impl Memtable {
     /// Returns the bytes of tables under its range tombstones, which its flush will free.
     pub(crate) fn hidden_bytes(&self) -> u64 {
         self.hidden_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Counts steps of a scan over dead entries. Returns true once they have cost more than a
-    /// flush.
-    pub(crate) fn add_dead_steps(&self, steps: u64) -> bool {
-        let total = self.dead_steps.fetch_add(steps, Ordering::Relaxed) + steps;
-        total >= DEAD_STEPS_MAX.get() + self.size() / FLUSH_BYTES_PER_DEAD_STEP
     }
 
     /// Returns the bytes of values that are large enough for a blob file.

@@ -206,8 +206,7 @@ impl VersionSurvey {
 
     /// Returns the most steps for one pair. They depend on the limits, and not on what was deleted.
     fn steps_per_pair_max(&self) -> u64 {
-        let unreported = 2 * DEAD_STRETCH_MIN.get() as usize
-            + 8 * kiva_engine::knobs::DELETED_STRETCH_MIN.get() as usize;
+        let unreported = 3 * DEAD_STRETCH_MIN.get() as usize;
         let block = BLOCK_SIZE.get().div_ceil(ENTRY_SIZE_MIN);
         let heads = block * PARTITION_BLOCKS.get() / HEADS_SHARE.get();
         let key = 3 * kiva_txn::knobs::STEPS_BEFORE_SEEK.get() + self.rollbacks_max;

@@ -15,7 +15,6 @@ use crate::tree::files::reader::BlockReader;
 use crate::tree::format::block::{Block, ValueKind};
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::encoding::ByteReader;
-use crate::tree::format::frame::FrameHandle;
 use crate::tree::span::KeySpan;
 
 /// Bytes of filters and indexes for each entry, roughly.
@@ -63,7 +62,9 @@ struct BlockRange {
 impl TableCursor {
     /// Opens a cursor at the first entry of the scan; `None` if the table has none.
     pub(crate) fn open(table: &Arc<Sstable>, scan: &mut ScanState) -> Result<Option<Self>> {
-        let top = BlockRange::of_index(table.read_top(&mut scan.reader)?, table, scan);
+        let top = table.read_top(&mut scan.reader)?;
+        table.stats.deleted_since.get_or_init(|| DeletedSince::of_top(&top));
+        let top = BlockRange::of_index(top, table, scan);
         let mut blocks = DataBlocks { top, index: None, frame_len: 0 };
         let first = blocks.next(table, scan)?;
         Ok(first.map(|(data, position)| Self {
@@ -145,10 +146,6 @@ impl TableCursor {
         Ok(reopened?.map(|cursor| *self = cursor).is_some())
     }
 
-    pub(crate) fn is_at_head(&self) -> bool {
-        self.is_at_head
-    }
-
     /// Returns the key up to which the blocks ahead are [deleted](super::deleted) at `ts`, but none
     /// beyond `limit`. `None` if the current block is not. Reads nothing.
     pub(crate) fn deleted_until<'a>(
@@ -159,11 +156,8 @@ impl TableCursor {
     ) -> Option<&'a [u8]> {
         let (_, table_bound) = order.orient(&self.table.span.start, &self.table.span.end);
         let limit = nearer(order, limit, table_bound);
-        let is_deleted = |entry: &[u8], handles| {
-            let mut fields = ByteReader(entry);
-            (0..handles).all(|_| FrameHandle::decode(&mut fields).is_some())
-                && DeletedSince::decode(&mut fields).holds_at(ts)
-        };
+        let is_deleted =
+            |entry: &[u8], handles| DeletedSince::of_entry(entry, handles).holds_at(ts);
         // Each with the number of handles in its entries. At a head there is only the top one.
         let mut indexes = self.blocks.index.iter().map(|it| (it, 1)).chain([(&self.blocks.top, 2)]);
         let (lowest, handles) = indexes.clone().next()?;
@@ -296,7 +290,7 @@ impl BlockRange {
 }
 
 /// Returns the key that a scan reaches first.
-fn nearer<'a>(order: Order, one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
+pub(crate) fn nearer<'a>(order: Order, one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
     match order {
         Order::Forward => one.min(other),
         Order::Reverse => one.max(other),

@@ -14,7 +14,7 @@
 
 use kiva_base::{Timestamp, codec};
 
-use crate::tree::format::block::ValueKind;
+use crate::tree::format::block::{Block, ValueKind};
 use crate::tree::format::encoding::{ByteReader, put_varints};
 use crate::tree::format::frame::FrameHandle;
 use crate::{Cf, CompactionFilterFactory, VersionKind};
@@ -29,6 +29,19 @@ impl DeletedSince {
     /// Reads the field after the handles of an index entry.
     pub(super) fn decode(fields: &mut ByteReader<'_>) -> Self {
         fields.varint().map_or(Self::NEVER, |ts| Self(Timestamp(ts)))
+    }
+
+    /// Reads the field of an entry that begins with this many handles.
+    pub(super) fn of_entry(entry: &[u8], handles: usize) -> Self {
+        let mut fields = ByteReader(entry);
+        let has_handles = (0..handles).all(|_| FrameHandle::decode(&mut fields).is_some());
+        if has_handles { Self::decode(&mut fields) } else { Self::NEVER }
+    }
+
+    /// Returns the property of a whole table.
+    pub(super) fn of_top(top: &Block) -> Self {
+        let partitions = (0..top.count()).map(|it| Self::of_entry(top.value(it).1, 2));
+        partitions.max().unwrap_or(Self::NEVER)
     }
 
     pub(super) fn holds_at(self, ts: Timestamp) -> bool {

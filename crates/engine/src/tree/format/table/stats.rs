@@ -1,8 +1,10 @@
 //! Statistics by which a table tells how much data is dead, without being read.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::deleted::DeletedSince;
 use crate::CompactionFilterFactory;
 use crate::limits::EXPIRY_STEPS;
 use crate::tree::span::family_of;
@@ -18,11 +20,18 @@ pub(crate) struct TableStats {
     pub(crate) expiries: Option<Expiries>,
     /// One more than [`Self::hidden_bytes`]; zero while that is unknown.
     hidden: AtomicU64,
+    /// Property of its file, from the first scan on.
+    pub(super) deleted_since: OnceLock<DeletedSince>,
 }
 
 impl TableStats {
     pub(crate) fn new(are_blobs_estimated: bool, expiries: Option<Expiries>) -> Self {
-        Self { are_blobs_estimated, expiries, hidden: AtomicU64::new(0) }
+        Self {
+            are_blobs_estimated,
+            expiries,
+            hidden: AtomicU64::new(0),
+            deleted_since: OnceLock::new(),
+        }
     }
 
     /// Returns the bytes of its tombstones, and of the next older entries of its keys.

@@ -133,6 +133,10 @@ impl TableWriter {
         self.add(key, ValueKind::Blob, encoded)
     }
 
+    pub(crate) fn last_key(&self) -> &[u8] {
+        self.data.last_key()
+    }
+
     /// Completes a table with at least one entry.
     pub(crate) fn finish(mut self) -> Result<Sstable> {
         self.finish_blob()?;
