@@ -113,6 +113,8 @@ kiva_base::seeded_flaws! {
         HolderQueuesForItsKey,
         /// Each skip of a scan ends its stretch of deleted keys, so that none is long enough to report.
         SkipEndsDeletedKeys,
+        /// A settle denies a commit whose record a range deletion has removed.
+        SettleIgnoresJournal,
     }
 }
 

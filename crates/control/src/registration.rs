@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::{TryStreamExt, stream};
+use kiva_api::store::RangeChange;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId,
+    ClusterId, Epoch, Feature, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId,
+    StoreId,
 };
 use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_kv::range_journal::keys_of;
 use kiva_raftlog::{Log, LogBatch, OpenedLog};
 use kiva_raftstore::meta::{
-    self, MetaError, StoreIdent, load_ident, load_regions, save_initial_region,
+    self, MetaError, RegionRecord, StoreIdent, load_ident, load_regions, save_initial_region,
 };
 use kiva_raftstore::placement::RegionReport;
 use kiva_scheduler::log_loss::LogReport;
@@ -121,8 +124,31 @@ pub async fn register_store(
         }
     }
     scheduler.put_store(store.clone()).await?;
+    journal_salvages(scheduler, engine).await?;
     report_single_peers(scheduler, engine, store.id).await?;
     Ok(store)
+}
+
+/// Enters the regions that were salvaged while the store was stopped as range deletions, before
+/// anybody can find that their records are gone.
+async fn journal_salvages(
+    scheduler: &dyn SchedulerCalls,
+    engine: &dyn Engine,
+) -> SchedulerCallResult<()> {
+    let view = engine.snapshot();
+    // Without a journal, the upgrade that begins it records a gap.
+    let has_journal = meta::load_cluster_version(&*view)?.allows(Feature::RangeJournal);
+    for (RegionRecord { region, .. }, _) in load_regions(&*view)? {
+        if !meta::is_salvaged(&*view, region.id)? {
+            continue;
+        } else if has_journal {
+            let (commit_ts, begin_ts, end_ts) = Default::default();
+            let deletion = RangeChange { range: keys_of(&region), commit_ts, begin_ts, end_ts };
+            scheduler.record_range_change(deletion, true).await?;
+        }
+        save(engine, |batch| meta::save_salvaged(region.id, false, batch))?;
+    }
+    Ok(())
 }
 
 /// Returns the first report of a log. `is_restart` is false for a directory that had no identity.

@@ -9,7 +9,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{KeyError, LockKind};
-use kiva_base::{Feature, Key, LockInfo, Region, RegionError, Timestamp};
+use kiva_base::{Feature, Key, KeyRange, LockInfo, Region, RegionError, Timestamp};
 use kiva_raftstore::flashback::FlashbackStep;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::router::Replica;
@@ -85,7 +85,11 @@ impl Executor {
         // A later commit of an unchanged key meets no conflict, and must not lie below this one.
         self.concurrency_manager().max_ts().raise(commit_ts);
         if replica.flashback() == Some(request.start_ts) {
-            self.roll_back_locks(ctx, request).await?;
+            // The locks may belong to committed transactions, which a settle must not deny.
+            let locks = self.read(ctx, request.scan_lock(request.start.clone(), Timestamp::MAX));
+            let first = locks.await?.into_iter().next();
+            let locked = first.and_then(|lock| KeyRange::new(lock.key.0, request.end.0.clone()));
+            self.journaled(locked, Timestamp::MAX, self.roll_back_locks(ctx, request)).await?;
             self.restore_values(ctx, request, commit_ts).await?;
         }
         // TiDB takes "not prepared" for "finished", so a deposed leader must not say it. The log

@@ -1,11 +1,12 @@
-//! Entries in the scheduler's range journal, without which no import or range deletion runs.
+//! Entries in the scheduler's range journal, without which no import, range deletion or salvage runs.
 
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures_util::future::select;
 use kiva_api::store::RangeChange;
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Feature, KeyRange, RegionError, Timestamp};
+use kiva_base::{EncodedKey, Feature, KeyRange, Region, RegionError, Timestamp};
 
 use crate::error::Error;
 use crate::executor::Executor;
@@ -19,6 +20,12 @@ pub trait RangeJournalPort: Send + Sync {
         change: RangeChange,
         is_finished: bool,
     ) -> BoxFuture<'_, Result<Timestamp, String>>;
+}
+
+/// Returns a range with all transactional keys of a region. A bound that is none is left open.
+pub fn keys_of(region: &Region) -> KeyRange {
+    let decode = |bound: &Bytes| EncodedKey(bound.clone()).decode().unwrap_or_default().0;
+    KeyRange::new(decode(region.range.start()), decode(region.range.end())).unwrap_or(KeyRange::ALL)
 }
 
 impl Executor {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kiva_base::Timestamp;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_engine::{LostRange, WriteBatch};
 use kiva_raftstore::read_delegate::PeerInfo;
@@ -14,6 +15,7 @@ use kiva_txn::salvage::MissingValues;
 use crate::command::{Command, CommandContext, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
 use crate::error::Error;
 use crate::executor::Executor;
+use crate::range_journal::keys_of;
 
 /// Command that deletes the versions of a region that lack their values, and counts them.
 struct DropMissingValues(Arc<AtomicU64>);
@@ -30,15 +32,21 @@ impl Executor {
             ..CommandContext::default()
         };
         self.router().replica(&ctx.request_context(false))?.read_view().await?;
-        if !lost.is_empty() {
-            tracing::warn!(region_id = ctx.region, ranges = lost.len(), "giving up lost keys");
-            let engine = self.router().engine().clone();
-            self.run_blocking(move || engine.accept_loss(&lost)).await??;
-        }
+        let has_txns = self.api() != ApiVersion::V1Ttl;
         let dropped = Arc::new(AtomicU64::new(0));
-        if self.api() != ApiVersion::V1Ttl {
-            self.delete_range(&ctx, DropMissingValues(dropped.clone())).await?;
-        }
+        let give_up = async {
+            if !lost.is_empty() {
+                tracing::warn!(region_id = ctx.region, ranges = lost.len(), "giving up lost keys");
+                let engine = self.router().engine().clone();
+                self.run_blocking(move || engine.accept_loss(&lost)).await??;
+            }
+            if has_txns {
+                self.delete_range(&ctx, DropMissingValues(dropped.clone())).await?;
+            }
+            Ok(())
+        };
+        let keys = has_txns.then(|| keys_of(&leader.region));
+        self.journaled(keys, Timestamp::ZERO, give_up).await?;
         Ok(dropped.load(Ordering::Relaxed))
     }
 }

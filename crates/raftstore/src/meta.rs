@@ -7,6 +7,7 @@
 //! | `a` region(8) | format(1) applied index(8) term(8) truncated index(8) term(8) |
 //! | `g` | format(1) timestamp(8) |
 //! | `v` | format(1) cluster version(4) |
+//! | `x` region(8) | format(1) |
 //! | `b` ring(2) slot(2) | format(1), then region id and apply state of each region in the batch |
 //!
 //! Numbers are big-endian; `start` and `end` are a varint length and the bytes; `peers` is a varint
@@ -58,6 +59,7 @@ const REGION_PREFIX: &[u8] = b"r";
 const APPLY_PREFIX: &[u8] = b"a";
 const RING_PREFIX: &[u8] = b"b";
 const GC_WATERMARK_KEY: &[u8] = b"g";
+const SALVAGE_PREFIX: &[u8] = b"x";
 
 /// Last entry before the log of an initial region. Above zero: a peer that is created empty later
 /// starts at zero, and must not be taken for one with the initial data.
@@ -216,6 +218,24 @@ pub fn load_gc_watermark(view: &dyn EngineSnapshot) -> Result<Timestamp, MetaErr
     let below = below.ok_or(DecodeError::Malformed("a timestamp"));
     let below = below.map_err(damaged("the GC watermark"))?;
     Ok(Timestamp(u64::from_be_bytes(below)))
+}
+
+/// Returns true if a region has lost keys by a salvage that the range journal does not list yet.
+pub fn is_salvaged(view: &dyn EngineSnapshot, region: RegionId) -> Result<bool, MetaError> {
+    Ok(view.get(Cf::Local, &salvage_key(region))?.is_some())
+}
+
+/// Adds to `batch` what [`is_salvaged`] returns.
+pub fn save_salvaged(region: RegionId, is_salvaged: bool, batch: &mut WriteBatch) {
+    if is_salvaged {
+        batch.put(Cf::Local, &salvage_key(region), &[FORMAT]);
+    } else {
+        batch.delete(Cf::Local, &salvage_key(region));
+    }
+}
+
+fn salvage_key(region: RegionId) -> Vec<u8> {
+    [SALVAGE_PREFIX, &region.get().to_be_bytes()].concat()
 }
 
 /// Adds the GC watermark to `batch`.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use kiva_base::{KeyRange, PeerRole, Region, StoreId};
 use kiva_engine::tree::{Options, TreeEngine};
-use kiva_engine::{Cf, Engine};
+use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_kv::{ApiVersion, GcCompactionFilter, MissingValues};
 use kiva_raftstore::meta;
 use kiva_raftstore::snapshot::subtract;
@@ -101,11 +101,19 @@ impl Salvage {
     pub fn apply(&self, lost: &[LostKeys]) -> Result<u64, InspectError> {
         let replicated = self.regions.iter().filter(|region| self.is_replicated(region));
         let replicated = Vec::from_iter(replicated.map(|region| region.range.clone()));
-        self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
         let is_given_up =
             |region: &&Region| lost.iter().any(|it| it.region.id == region.id && !it.is_replicated);
+        let damaged = || self.regions.iter().filter(is_given_up).filter(|_| self.has_txns);
+        // Durable before the loss is. The store tells the range journal at its next start.
+        let mut marks = WriteBatch::new();
+        for region in damaged() {
+            meta::save_salvaged(region.id, true, &mut marks);
+        }
+        self.engine.write(&marks)?;
+        self.engine.flush()?;
+        self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
         let mut deleted = 0;
-        for region in self.regions.iter().filter(is_given_up).filter(|_| self.has_txns) {
+        for region in damaged() {
             let mut missing = MissingValues::new(&region.range);
             while let Some(batch) =
                 missing.next_batch(&*self.engine.snapshot()).map_err(kiva_kv::Failure::from)?

@@ -76,6 +76,8 @@ pub struct WorldState {
     pub latency: Duration,
     /// GC safe point.
     pub safe_point: Timestamp,
+    /// Range journal, whose entries only tests make.
+    pub journal: Vec<kiva_api::store::RangeChange>,
     /// Expiry of each GC barrier, as [elapsed](World::elapsed) time.
     pub barriers: BTreeMap<String, Duration>,
     /// Reads that a store was asked to validate, by request. They are left to the client.

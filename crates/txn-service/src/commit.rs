@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
-use kiva_client::{Client, IsolationLevel, Priority, Transaction};
+use kiva_client::{Client, IsolationLevel, Priority, Transaction, TxnReadError};
 
 use crate::error::TxnError;
 use crate::limits::RECENT_COMMITS_MAX;
@@ -106,7 +106,15 @@ impl ValidCommit {
 impl ValidSettle {
     /// Returns the commit timestamp; `None` if the transaction now never commits.
     pub async fn execute(self, client: &Client) -> Result<Option<Timestamp>, TxnError> {
-        Ok(client.settle(self.start_ts, self.key).await?)
+        client.settle(self.start_ts, self.key).await.map_err(|error| match error {
+            TxnReadError::TooOld { as_of } => TxnError::TooOld(format!(
+                "the outcome of transaction {} is no longer known: it is below the GC safe point, \
+                 or a range deletion, an import, a flashback or a salvage may have removed its \
+                 records; read its keys to find out",
+                as_of.0
+            )),
+            error => error.into(),
+        })
     }
 }
 

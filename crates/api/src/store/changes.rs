@@ -97,12 +97,14 @@ pub enum ChangePage {
     Locked(Vec<LockInfo>),
 }
 
-/// Bulk import or range deletion. Unlike a transaction, it changes what past timestamps read.
+/// Bulk import, range deletion or salvage. Unlike a transaction, it changes what past timestamps
+/// read. The removal of locks by a flashback is one too, since it changes what `settle` finds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeChange {
     /// Range that includes all changed keys.
     pub range: KeyRange,
-    /// First timestamp whose reads may change: that of the imported versions; zero for a deletion.
+    /// First timestamp whose reads may change: that of the imported versions; zero for a deletion;
+    /// `MAX` for the removal of locks.
     pub commit_ts: Timestamp,
     /// Timestamp that was allocated before the first write. It identifies the change.
     pub begin_ts: Timestamp,

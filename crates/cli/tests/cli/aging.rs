@@ -164,6 +164,11 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     let [lost] = failed[..] else { panic!("one bit costs one value: {failed:?}") };
     server.wait_for_log("kiva ctl region salvage");
     assert!(salvage(&store, &[]).stderr.contains("stop the store first"));
+    let commit = objects(&server.ctl(&["txn", "put", "t/1", "v", "--json"]).done()).remove(0);
+    // No transaction has this timestamp, so none has left a record.
+    let txn = (commit["start_ts"].as_u64().unwrap() - 1).to_string();
+    let settle = |server: &Server| server.ctl(&["txn", "settle", &txn, "t/2"]);
+    assert_eq!(settle(&server).done(), "rolled back\n");
     server.signal(Signal::TERM);
 
     let refused = salvage(&store, &[]);
@@ -174,6 +179,7 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     let server = playground(&directory, "1");
     let keys = server.ctl(&["export", "--raw", "--format", "csv", "-"]).done().lines().count();
     assert_eq!(keys, KEYS, "the head, and all keys but one");
+    assert!(settle(&server).stderr.contains("no longer known"));
     server.signal(Signal::TERM);
 
     fs::remove_file(largest_file(&store)).unwrap();

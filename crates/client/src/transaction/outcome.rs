@@ -10,7 +10,7 @@ use crate::committer::{into_retry_cause, is_write_conflict};
 use crate::error::{CommitError, TxnReadError};
 use crate::resolved_txns::TxnOutcome;
 use crate::resolver::resolve_keys;
-use crate::settle::settle;
+use crate::settle::{SettleError, settle};
 
 impl Transaction {
     /// Decides a commit without an answer. Returns `unknown` if that fails.
@@ -40,11 +40,15 @@ impl Transaction {
         match decision.await {
             Ok(Some(commit_ts)) => Ok(commit_ts),
             // A key that cannot be settled cannot be written either.
-            Ok(None) | Err(TxnReadError::Refused(_)) => Err(error),
-            Err(TxnReadError::TooOld { as_of }) => {
+            Ok(None) | Err(SettleError::Read(TxnReadError::Refused(_))) => Err(error),
+            Err(SettleError::Read(TxnReadError::TooOld { as_of })) => {
                 Err(CommitError::RolledBack(KeyError::TooOld { as_of }))
             }
-            Err(failure) => {
+            Err(SettleError::Erased) => {
+                let last = into_retry_cause(error);
+                Err(CommitError::Undetermined { start_ts: self.start_ts(), last })
+            }
+            Err(SettleError::Read(failure)) => {
                 let last = into_retry_cause(CommitError::from_read(failure));
                 Err(CommitError::Undetermined { start_ts: self.start_ts(), last })
             }
@@ -62,7 +66,7 @@ impl Transaction {
     fn decide(
         &self,
         keys: Vec<Bytes>,
-    ) -> impl Future<Output = Result<TxnOutcome, TxnReadError>> + use<> {
+    ) -> impl Future<Output = Result<TxnOutcome, SettleError>> + use<> {
         let core = self.snapshot.core().clone();
         let start_ts = self.start_ts();
         let timeout = self.snapshot.timeout();

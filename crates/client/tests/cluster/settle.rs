@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join;
+use kiva_api::store::RangeChange;
+use kiva_base::KeyRange;
 use kiva_client::IsolationLevel::Snapshot;
 use kiva_client::{Client, Timestamp, Transaction, TxnReadError};
 use kiva_testkit::client_world::{CallFault, World};
@@ -208,6 +210,46 @@ fn a_missing_record_below_the_safe_point_proves_nothing() {
     assert_eq!(refused, Err(TxnReadError::TooOld { as_of: start_ts }));
 }
 
+#[test]
+fn a_missing_record_proves_nothing_where_a_range_change_may_have_removed_it() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    let start_ts = world.run(client.timestamp()).unwrap();
+    let later = start_ts.next();
+    let change = |prefix: &'static str, commit_ts, end_ts| RangeChange {
+        range: KeyRange::prefix(prefix),
+        commit_ts,
+        begin_ts: end_ts,
+        end_ts,
+    };
+    for (change, is_known) in [
+        (change("a", Timestamp::ZERO, later), false),
+        (change("a", later, later), false),
+        (change("a", Timestamp::MAX, later), false),
+        (RangeChange::gap(later), false),
+        (change("z", Timestamp::ZERO, later), true),
+        (change("a", Timestamp::ZERO, start_ts.prev()), true),
+        (change("a", start_ts.prev(), later), true),
+    ] {
+        world.state().journal = vec![change.clone()];
+        let expected =
+            if is_known { Ok(None) } else { Err(TxnReadError::TooOld { as_of: start_ts }) };
+        assert_eq!(world.run(client.settle(start_ts, "a")), expected, "{change:?}");
+    }
+}
+
+#[test]
+fn a_range_change_at_the_primary_makes_the_outcome_of_a_secondary_unknown() {
+    let world = Protocol::TwoPhases.world();
+    let txn = begin(&world, &Protocol::TwoPhases.client(&world, 2));
+    let start_ts = txn.start_ts();
+    crash_in(&world, txn.commit());
+    let range = KeyRange::prefix("a");
+    world.state().journal.push(RangeChange { range, ..RangeChange::gap(start_ts.next()) });
+    let settled = world.run(world.client().settle(start_ts, "z"));
+    assert_eq!(settled, Err(TxnReadError::TooOld { as_of: start_ts }));
+}
+
 /// Its rollback record would conflict with every write until that time.
 #[test]
 fn a_mistyped_timestamp_in_the_future_is_refused_and_blocks_no_writer() {
@@ -224,4 +266,6 @@ fn a_mistyped_timestamp_in_the_future_is_refused_and_blocks_no_writer() {
 
 kiva_testkit::witnesses! {
     TxnFlaw::AtomicIgnoresRollback => a_running_addition_that_is_settled_cannot_commit,
+    TxnFlaw::SettleIgnoresJournal =>
+        a_missing_record_proves_nothing_where_a_range_change_may_have_removed_it,
 }

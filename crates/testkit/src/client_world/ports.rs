@@ -256,10 +256,11 @@ impl SchedulerPort for WorldPorts {
         self.call_scheduler(Latency::None, |world| world.state().safe_point)
     }
 
-    /// Returns an empty journal, because these stores take no imports.
-    fn range_changes(&self, _: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
-        self.call_scheduler(Latency::None, |world| {
-            Some(RangeChanges { changes: Vec::new(), safe_point: world.state().safe_point })
+    fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
+        self.call_scheduler(Latency::None, move |world| {
+            let state = world.state();
+            let changes = state.journal.iter().filter(|it| it.end_ts >= since).cloned().collect();
+            Some(RangeChanges { changes, safe_point: state.safe_point })
         })
     }
 

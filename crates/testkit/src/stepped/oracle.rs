@@ -17,17 +17,23 @@ pub struct TestOracle {
     /// Last counted timestamp.
     last: AtomicU64,
     source: Mutex<Option<Arc<dyn TimestampSource>>>,
+    journal: Mutex<Vec<RangeChange>>,
 }
 
 impl TestOracle {
     /// Creates an oracle that has handed out all timestamps up to `last`.
     pub fn after(last: Timestamp) -> Self {
-        Self { last: AtomicU64::new(last.0), source: Mutex::default() }
+        Self { last: AtomicU64::new(last.0), ..Self::default() }
     }
 
     /// Takes all further timestamps from `source`.
     pub fn set_source(&self, source: Arc<dyn TimestampSource>) {
         *self.source.lock().ignore_poison() = Some(source);
+    }
+
+    /// Returns the range changes that have finished.
+    pub fn journal(&self) -> Vec<RangeChange> {
+        self.journal.lock().ignore_poison().clone()
     }
 
     /// Returns the ports of an executor that asks this oracle, and reads on the caller's thread.
@@ -36,7 +42,7 @@ impl TestOracle {
             clock,
             pool: Arc::new(InlinePool),
             timestamps: self.clone(),
-            range_journal: Arc::new(NoJournal),
+            range_journal: self.clone(),
         }
     }
 }
@@ -51,11 +57,13 @@ impl TimestampSource for TestOracle {
     }
 }
 
-/// Journal that accepts every entry, and keeps none.
-struct NoJournal;
-
-impl RangeJournalPort for NoJournal {
-    fn record(&self, _: RangeChange, _: bool) -> BoxFuture<'_, Result<Timestamp, String>> {
+impl RangeJournalPort for TestOracle {
+    fn record(
+        &self,
+        change: RangeChange,
+        is_finished: bool,
+    ) -> BoxFuture<'_, Result<Timestamp, String>> {
+        self.journal.lock().ignore_poison().extend(is_finished.then_some(change));
         // Not zero, which stands for a change that has not begun.
         Box::pin(ready(Ok(Timestamp(1))))
     }

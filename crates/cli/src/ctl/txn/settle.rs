@@ -46,9 +46,13 @@ pub(super) async fn show(
     let commit_ts = client.settle(start_ts, key).await.map_err(|error| match error {
         TxnReadError::TooOld { .. } => CliError::new(
             ExitStatus::Unknown,
-            format!("transaction {start_ts} is below the GC safe point: its records may be gone"),
+            format!(
+                "the outcome of transaction {start_ts} is no longer known: it is below the GC safe \
+                 point, or a range deletion, an import, a flashback or a salvage may have removed \
+                 its records"
+            ),
         )
-        .with_hint("read its keys to find out"),
+        .with_hint("settle it by another of its keys, or read them to find out"),
         error => error.into(),
     })?;
     let object = json!({

@@ -80,6 +80,31 @@ fn a_flashback_restores_its_range_and_keeps_the_history() {
 }
 
 #[test]
+fn a_flashback_is_journaled_only_if_it_removes_locks() {
+    for has_lock in [false, true] {
+        let mut store = Store::new();
+        if has_lock {
+            write(&store, prewrite(&[("locked", "1")], 40)).unwrap();
+        }
+        prepare(&mut store, &request()).unwrap();
+        finish(&mut store, &request()).unwrap();
+        let journal = store.oracle.journal();
+        assert_eq!(journal.len(), usize::from(has_lock));
+        assert!(
+            journal.iter().all(|it| it.range.contains(b"locked") && it.commit_ts == Timestamp::MAX)
+        );
+    }
+}
+
+#[test]
+fn a_salvage_is_journaled_as_a_deletion_of_its_region() {
+    let store = Store::new();
+    block_on(store.executor.salvage(&store.router.regions()[0], Vec::new())).unwrap();
+    let [entry] = store.oracle.journal().try_into().unwrap();
+    assert_eq!((entry.range, entry.commit_ts), (kiva_base::KeyRange::ALL, Timestamp::ZERO));
+}
+
+#[test]
 fn an_older_transaction_commits_above_the_flashback_that_it_has_outlasted() {
     let mut store = changes::watched_store();
     let commit_ts = Timestamp(changes::COVERED + 60);

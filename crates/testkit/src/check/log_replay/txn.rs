@@ -29,6 +29,8 @@ pub struct ObservedTxn {
     pub duplicate: Option<(Key, Event)>,
     /// Answers to its commit, and to each settle.
     pub answers: Vec<Answer>,
+    /// Keys by which a settle has found that it is not committed.
+    pub denied_by: Vec<Key>,
     /// Moment after the first answer that it is committed.
     pub acknowledged: Option<Event>,
 }
@@ -191,6 +193,9 @@ impl Replay<'_> {
         self.check_duplicate(txn)?;
         if !self.may_be_torn(txn) {
             is_whole?;
+        }
+        if let Some((key, _)) = versions.iter().find(|(key, _)| txn.denied_by.contains(key)) {
+            return Err(format!("a settle by {} denies its commit there", key.escaped()));
         }
         let Some(commit_ts) = commit_ts else { return Ok(()) };
         // A transaction that is torn at a mere lock lacks no data, but has lost its hold on that

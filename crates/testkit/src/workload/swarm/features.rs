@@ -227,6 +227,13 @@ impl SwarmFeatures {
         Self { feeds: 4, ..Self::commits(seed) }.with(&[SwarmFeature::Feed, SwarmFeature::Merges])
     }
 
+    /// Returns true if the range journal may get entries, after which an outcome can be unknown.
+    pub(super) fn may_erase_records(&self) -> bool {
+        use SwarmFeature::*;
+        let causes = [Imports, RangeDeletions, Flashbacks, DestroyedRanges, JournalLosses, Upgrade];
+        causes.into_iter().any(|cause| self.has(cause))
+    }
+
     /// Returns the preset `atomics`: operations that meet on two keys, with settled outcomes.
     pub fn atomics(seed: u64) -> Self {
         use SwarmFeature::*;

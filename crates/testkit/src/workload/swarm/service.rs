@@ -162,8 +162,8 @@ impl<'a> ServiceTxn<'a> {
         let (key, _) = self.caller.client.rng.choose(&commit.writes).expect("it has writes");
         let settle = ValidSettle { start_ts: attempt.start_ts(), key: key.clone() };
         match settle.execute(&self.draw_server().client).await {
-            Ok(None) => attempt.add_answer(Answer::Failed),
-            Ok(commit_ts) => attempt.add_answer(Answer::Committed(commit_ts)),
+            Ok(outcome) => attempt.add_settled(key, outcome),
+            Err(TxnError::TooOld(_)) if attempt.shared.features.may_erase_records() => {}
             Err(error) => check_error(attempt, &error),
         }
     }

@@ -41,6 +41,14 @@ impl<'a> Attempt<'a> {
         self.with(|txn| txn.steps.push((key, step, event)));
     }
 
+    pub(super) fn add_settled(self, key: &Key, commit_ts: Option<Timestamp>) {
+        if commit_ts.is_some() {
+            return self.add_answer(Answer::Committed(commit_ts));
+        }
+        self.with(|txn| txn.denied_by.push(key.clone()));
+        self.add_answer(Answer::Failed);
+    }
+
     pub(super) fn add_answer(self, answer: Answer) {
         let event = self.shared.log.event();
         self.with(|txn| {

@@ -5,7 +5,9 @@ use std::sync::Mutex;
 
 use futures_util::future::join_all;
 use kiva_base::{IgnorePoison, Order, Timestamp};
-use kiva_client::{CommitError, CommitModes, IsolationLevel, ReadFrom, RunError, Transaction};
+use kiva_client::{
+    CommitError, CommitModes, IsolationLevel, ReadFrom, RunError, Transaction, TxnReadError,
+};
 
 use super::SwarmFeature::*;
 use super::program::{self, Call, Span};
@@ -297,10 +299,10 @@ impl SwarmClient {
         keys.retain(|key| key_range(&self.shared.live()).contains(key.as_bytes()));
         let Some(key) = self.client.rng.choose(&keys) else { return };
         self.shared.note([Settles], [key]);
-        match attempt.read(self.cluster.settle(attempt.start_ts(), key.clone()).await) {
-            Ok(Some(commit_ts)) => attempt.add_answer(Answer::Committed(Some(commit_ts))),
-            Ok(None) => attempt.add_answer(Answer::Failed),
-            Err(_) => {}
+        match self.cluster.settle(attempt.start_ts(), key.clone()).await {
+            Ok(outcome) => attempt.add_settled(key, outcome),
+            Err(TxnReadError::TooOld { .. }) if self.shared.features.may_erase_records() => {}
+            failed => drop(attempt.read(failed)),
         }
     }
 
