@@ -31,6 +31,7 @@ on_v1_and_v2!(
     a_destroyed_range_has_no_data_and_no_locks,
     raw_and_transactional_keys_are_separate,
     the_safe_point_only_moves_forward,
+    the_stores_recognise_the_client,
 );
 
 /// Covers 4B-get, 4B-get-empty, 4B-get-none and 4B-commit-single.
@@ -486,4 +487,10 @@ async fn acknowledged_commits_survive_a_kill() {
         let found = client.snapshot(now, patient()).scan(.., 10_000).await.unwrap();
         assert_eq!(plain(found), pairs(0..(iteration + 1) * 500));
     }
+}
+
+/// The safeguards of its data depend on that.
+async fn the_stores_recognise_the_client(cluster: &Cluster) {
+    assert_eq!(latest(&cluster.txn().await, key(1)).await, None);
+    cluster.check_recognised("Rust").unwrap();
 }

@@ -17,6 +17,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// See [`Playground::check_recognised`].
+    pub fn check_recognised(&self, kind: &str) -> anyhow::Result<()> {
+        self.playground.check_recognised(kind)
+    }
+
     /// Starts a cluster and waits until it is ready.
     pub fn start(api: ApiVersion) -> Cluster {
         Self::start_with(api, "")

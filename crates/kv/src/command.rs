@@ -17,6 +17,7 @@ use kiva_txn::validate::NewerWrite;
 use kiva_txn::{BatchGet, Outcome, PessimisticLock, ReadRules, StoredTs};
 
 use crate::admission::AdmissionClass;
+use crate::capabilities::ClientCapabilities;
 use crate::concurrency_manager::ConcurrencyManager;
 use crate::error::{Error, Refusal};
 use crate::metrics::CommandKind;
@@ -47,22 +48,11 @@ pub struct CommandContext {
     pub rules: ReadRules,
     /// Start timestamp of the flashback that the command is part of; zero for commands of clients.
     pub flashback: Timestamp,
-    /// True for a request of a SQL server, which cannot retry a transaction of its user.
-    pub is_sql: bool,
-    /// True if the client requests fewer keys after a response was too large, and needs no split.
-    pub asks_for_less: bool,
-    /// True if the client reports a commit only after the scheduler has reached its timestamp, so
-    /// that the store need not [wait](crate::future_ts) for that.
-    pub awaits_commit_ts: bool,
+    /// Capabilities of the client.
+    pub client: ClientCapabilities,
 }
 
 impl CommandContext {
-    /// Returns true if the request may come from the official Rust client, or from Python's, which
-    /// wraps it. Requests do not name their client, but these two set no deadline.
-    pub(crate) fn may_be_rust_client(&self) -> bool {
-        self.deadline.is_none()
-    }
-
     /// Creates the routing header for `raftstore`.
     pub(crate) fn request_context(&self, replica_read: bool) -> RequestContext {
         RequestContext {
@@ -97,6 +87,8 @@ pub struct RegionView<'a> {
     pub response_size_max: usize,
     /// Rules for the locks that a transactional read meets.
     pub rules: &'a ReadRules,
+    /// Capabilities of the client of a write.
+    pub client: ClientCapabilities,
 }
 
 impl RegionView<'_> {
@@ -333,8 +325,8 @@ pub struct CalculatedCommit<'a> {
     /// Last timestamp that its client has received. The scheduler has to confirm a validation
     /// beyond it.
     pub received_ts: Timestamp,
-    /// True if its client can go on with a two-phase commit.
-    pub accepts_fallback: bool,
+    /// True if the request itself shows that its client can go on with a two-phase commit.
+    pub implies_fallback: bool,
 }
 
 /// Request that queues for locks, with the way to read and make its refusals.

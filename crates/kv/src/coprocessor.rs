@@ -196,6 +196,7 @@ mod tests {
         engine.write(&committed.expect("memory").batch).expect("memory");
 
         let view = RegionView {
+            client: <_>::default(),
             snapshot: &*engine.snapshot(),
             range: &KeyRange::new("", Key::from("m").encode().0).expect("ascending"),
             api: ApiVersion::V1,

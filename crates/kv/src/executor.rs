@@ -539,6 +539,7 @@ impl Shared {
             gc_watermark: self.router.gc_watermark().get(),
             response_size_max: self.response_size_max,
             rules,
+            client: crate::ClientCapabilities::default(),
         }
     }
 }

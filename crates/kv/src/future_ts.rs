@@ -7,7 +7,7 @@
 //! **Commit wait** gives the guarantee, without any clock. A commit is acknowledged only when the
 //! scheduler has handed out its timestamp, or the one before it. The store asks while the commit is
 //! replicated, once for all commits that wait. Kiva's client receives timestamps all the time, and
-//! so [waits itself](crate::CommandContext::awaits_commit_ts).
+//! so [waits itself](crate::ClientCapabilities::awaits_commit_ts).
 //!
 //! **The horizon** keeps that wait short. It estimates the scheduler's time from above: the last
 //! timestamp that this store has fetched, plus the time since it asked. To ask about every

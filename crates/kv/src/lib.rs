@@ -44,6 +44,7 @@
 pub mod api_check;
 mod async_commit;
 mod cancellation;
+mod capabilities;
 mod changes;
 pub mod command;
 mod compaction_filter;
@@ -81,6 +82,7 @@ pub mod txn_status_cache;
 mod wait_policy;
 mod wait_table;
 
+pub use capabilities::ClientCapabilities;
 pub use command::{
     Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
 };

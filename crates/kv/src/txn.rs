@@ -16,8 +16,8 @@ use kiva_txn::{
     BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus, Cleanup, Commit,
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
-    ReadRules, Requirements, Resolve, Rollback, RollbackBounds, Scan, ScanLock, Secondaries,
-    StoredTs, TxnDecision, TxnStatus,
+    PrewriteRules, ReadRules, Requirements, Resolve, Rollback, RollbackBounds, Scan, ScanLock,
+    Secondaries, StoredTs, TxnDecision, TxnStatus,
 };
 
 use crate::admission::AdmissionClass;
@@ -292,9 +292,7 @@ impl WriteCommand for Prewrite {
     }
 
     fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
-        let accepts_fallback = self.accepts_fallback();
-        let commit = CalculatedCommit { accepts_fallback, ..CalculatedCommit::default() };
-        self.mode.calculates_commit_ts().then_some(commit)
+        self.mode.calculates_commit_ts().then(CalculatedCommit::default)
     }
 
     fn fall_back_to_two_phases(&mut self) {
@@ -307,8 +305,9 @@ impl WriteCommand for Prewrite {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
-        let RegionView { snapshot, max_ts, cluster_version, .. } = *view;
-        let outcome = kiva_txn::prewrite_for_version(snapshot, self, max_ts, cluster_version)?;
+        let RegionView { snapshot, max_ts, cluster_version: version, client, .. } = *view;
+        let rules = PrewriteRules { max_ts, version, accepts_fallback: client.accepts_fallback };
+        let outcome = kiva_txn::prewrite_with(snapshot, self, rules)?;
         // A late repetition succeeds because of the records of the first request, whatever its age.
         let is_written = |mutation: &Mutation| mutation.op != MutationOp::CheckNotExists;
         let is_repetition = outcome.reply.is_ok()
@@ -608,11 +607,10 @@ impl Executor {
     ) -> Result<KeyResult<TxnStatus>, Error> {
         use StatusAction::{LockNotExistDoNothing, TtlExpirePessimisticRollback};
         match self.check_primary(ctx, &command).await? {
-            // The transaction can still commit. But the official Rust client ignores the action,
-            // and rolls back its prewritten locks too.
+            // The transaction can still commit, but this client rolls back its prewritten locks too.
             Ok(TxnStatus::RolledBack {
                 action: TtlExpirePessimisticRollback | LockNotExistDoNothing,
-            }) if ctx.may_be_rust_client() => {
+            }) if !ctx.client.reads_status_action => {
                 command.resolving_pessimistic_lock = false;
                 command.rollback_if_not_exist = true;
                 Box::pin(self.write(ctx, command)).await

@@ -220,6 +220,11 @@ impl ProcessCluster {
         self.nodes[&node].log.text()
     }
 
+    /// Returns the logs of all nodes.
+    pub(crate) fn logs(&self) -> String {
+        self.nodes.values().map(|node| node.log.text()).collect()
+    }
+
     /// Sends SIGKILL to a node. Fails if it had exited by itself.
     pub fn kill(&mut self, node: LaunchedNode) -> Result<()> {
         self.take(node)?.kill().with_context(|| self.nodes[&node].log.tail())

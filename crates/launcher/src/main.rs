@@ -8,6 +8,7 @@ use kiva_launcher::{LaunchedNode, Playground, PlaygroundApi, PortBlock, ProcessC
 
 const USAGE: &str = "usage: kiva-launcher
   playground COMMAND…   runs a command with a new cluster of KIVA_BIN, its schedulers in PD_ADDRS
+  client KIND COMMAND…  the same, and the stores have to recognise its kind of client
   tls COMMAND…          the same with TLS, and with KIVA_CA_PATH, KIVA_CERT_PATH and KIVA_KEY_PATH
   ports PID             prints the first of 99 free ports, and reserves them until PID ends";
 
@@ -18,6 +19,12 @@ fn main() -> Result<()> {
         "playground" => {
             let playground = Playground::start(PlaygroundApi::V1)?;
             run(Command::new(first).args(rest), &playground.schedulers().join(","))
+        }
+        "client" => {
+            let (program, arguments) = rest.split_first().context(USAGE)?;
+            let playground = Playground::start(PlaygroundApi::V1)?;
+            run(Command::new(program).args(arguments), &playground.schedulers().join(","))?;
+            playground.check_recognised(first)
         }
         "tls" => run_with_tls(Command::new(first).args(rest)),
         "ports" => {

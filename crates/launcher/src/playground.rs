@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{LaunchedNode, ProcessCluster};
 
@@ -80,6 +80,15 @@ impl Playground {
     /// Returns the schedulers' client addresses, which official clients call PD endpoints.
     pub fn schedulers(&self) -> Vec<String> {
         self.cluster.lock().expect("no panic").schedulers().split(',').map(Into::into).collect()
+    }
+
+    /// Fails unless the stores have recognised a client of this kind, such as `Go`.
+    pub fn check_recognised(&self, kind: &str) -> Result<()> {
+        let log = self.cluster.lock().expect("no panic").logs();
+        let kinds = log.lines().filter_map(|line| line.split("serving a client of kind ").nth(1));
+        let kinds = Vec::from_iter(kinds);
+        ensure!(kinds.contains(&kind), "the stores have recognised {kinds:?}, and not {kind}");
+        Ok(())
     }
 
     /// Returns the cluster's key encoding.

@@ -6,7 +6,7 @@ use kiva_api::store::{
 use kiva_base::{RegionError, Timestamp};
 use kiva_client::rpc::{CallError, Context};
 use kiva_client::{ApiVersion, ReadFrom};
-use kiva_kv::{CommandContext, Dispatch, Error, Executor, WaitPolicy};
+use kiva_kv::{ClientCapabilities, CommandContext, Dispatch, Error, Executor, WaitPolicy};
 
 /// Converts the client's context into the executor's target.
 pub(crate) fn target(context: &Context) -> CommandContext {
@@ -18,8 +18,11 @@ pub(crate) fn target(context: &Context) -> CommandContext {
         api: request_version(context.api_version),
         replica_read: context.read_from == ReadFrom::AnyReplica,
         stale_read: context.read_from == ReadFrom::StaleReplica,
-        // The other replicas treat the client like an official one, which does not wait.
-        awaits_commit_ts: context.peer.id.get().is_multiple_of(2),
+        client: ClientCapabilities {
+            // The other replicas treat the client like an official one, which does not wait.
+            awaits_commit_ts: context.peer.id.get().is_multiple_of(2),
+            ..ClientCapabilities::STANDARD
+        },
         ..CommandContext::default()
     }
 }

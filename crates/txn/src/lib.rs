@@ -185,7 +185,7 @@ pub use kiva_api::store::{
 pub use mvcc_info::{KeyMvccInfo, MvccByKey, MvccByStartTs, find_key_by_start_ts, mvcc_by_key};
 pub use outcome::{KeyResult, Outcome, TxnError};
 pub use pessimistic_lock::{pessimistic_lock, pessimistic_rollback};
-pub use prewrite::{prewrite, prewrite_for_version};
+pub use prewrite::{PrewriteRules, prewrite, prewrite_with};
 pub use read_rules::{Isolation, ReadRules};
 pub use record::ValueFamily;
 pub use requirements::{Requirements, StoredTs};

@@ -80,22 +80,34 @@ impl Requirements for Prewrite {
 /// Locks every key, or none. The error lists all blocking locks, or contains a single error of
 /// another kind.
 ///
-/// `max_ts` matters if a commit timestamp is [calculated](CommitMode::calculates_commit_ts): every
-/// earlier read of the keys was at or below it, and later reads see this write.
+/// This is for the current formats, and a client that accepts a fallback. `max_ts` is as in
+/// [`PrewriteRules`].
 pub fn prewrite(
     view: &dyn EngineSnapshot,
     request: &Prewrite,
     max_ts: Timestamp,
 ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
-    prewrite_for_version(view, request, max_ts, ClusterVersion::CURRENT)
+    let version = ClusterVersion::CURRENT;
+    prewrite_with(view, request, PrewriteRules { max_ts, version, accepts_fallback: true })
 }
 
-/// Does the same as [`prewrite`], in the formats of this cluster version.
-pub fn prewrite_for_version(
+/// Circumstances of a prewrite that its request does not tell.
+#[derive(Clone, Copy, Debug)]
+pub struct PrewriteRules {
+    /// Bound of a [calculated](CommitMode::calculates_commit_ts) commit timestamp: every earlier
+    /// read of the keys was at or below it, and later reads see this write.
+    pub max_ts: Timestamp,
+    /// Version of the cluster, which limits the formats to write.
+    pub version: ClusterVersion,
+    /// True if the client goes on with two phases when no commit timestamp is calculated.
+    pub accepts_fallback: bool,
+}
+
+/// Does the same as [`prewrite`], under these rules.
+pub fn prewrite_with(
     view: &dyn EngineSnapshot,
     request: &Prewrite,
-    max_ts: Timestamp,
-    version: ClusterVersion,
+    PrewriteRules { max_ts, version, accepts_fallback }: PrewriteRules,
 ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
     if let Err(refusal) = encode_key(&request.primary) {
         return Ok(Outcome::refused(vec![refusal]));
@@ -107,7 +119,7 @@ pub fn prewrite_for_version(
     let mut checker = PrewriteChecker {
         request,
         reader: MvccReader::new(view),
-        accepted: AcceptedMutations::of(request),
+        accepted: AcceptedMutations::of(request, accepts_fallback),
         locked: Vec::new(),
         assertion_failed: None,
     };

@@ -7,8 +7,6 @@ use bytes::Bytes;
 use kiva_base::error::Assertion;
 use kiva_base::{Key, KeyRange, Timestamp};
 
-use crate::flaw::{self, TxnFlaw};
-
 /// Request to lock keys of a transaction together with their new values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Prewrite {
@@ -39,17 +37,6 @@ pub struct Prewrite {
     pub mode: CommitMode,
     /// Largest calculated commit timestamp; zero for no limit.
     pub max_commit_ts: Timestamp,
-}
-
-impl Prewrite {
-    /// Returns true if the client goes on with two phases when the store calculates no commit
-    /// timestamp. Those that do send a bound for it. The official Rust client sends none, and would
-    /// report the mere locks as a commit.
-    pub fn accepts_fallback(&self) -> bool {
-        !self.min_commit_ts.is_zero()
-            || !self.max_commit_ts.is_zero()
-            || flaw::has(TxnFlaw::FallbackForEveryClient)
-    }
 }
 
 /// One-phase commit of an optimistic, serializable transaction. If the store cannot tell at once

@@ -32,6 +32,7 @@ use kiva_txn::{CommitBounds, Outcome, StoredTs};
 use super::Executor;
 use super::wait::{WriteWaiter, WrittenKeys};
 use crate::admission::AdmissionClass;
+use crate::capabilities::ClientCapabilities;
 use crate::command::{
     CalculatedCommit, Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, RegionView,
     WriteCommand,
@@ -161,7 +162,8 @@ impl Executor {
         let (requests, callers): (Vec<_>, Vec<_>) =
             queued.into_iter().map(|it| (it.request, it.reply)).unzip();
         // The deadline of one caller must not fail the others, and each does its own commit wait.
-        let ctx = CommandContext { deadline: None, awaits_commit_ts: true, ..ctx.clone() };
+        let client = ClientCapabilities { awaits_commit_ts: true, ..ctx.client };
+        let ctx = CommandContext { deadline: None, client, ..ctx.clone() };
         let requests = Arc::new(requests);
         // A caller may have disconnected, so sending may fail.
         match self.write_batch(&ctx, requests.clone(), timer).await {
@@ -345,7 +347,7 @@ impl WriteCommand for AtomicBatch {
     }
 
     fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
-        Some(CalculatedCommit { accepts_fallback: true, ..CalculatedCommit::default() })
+        Some(CalculatedCommit { implies_fallback: true, ..CalculatedCommit::default() })
     }
 
     fn fall_back_to_two_phases(&mut self) {

@@ -10,6 +10,7 @@ use super::Shared;
 use super::serializable::Validation;
 use super::wait::Blocker;
 use crate::async_commit::InFlightGuard;
+use crate::capabilities::ClientCapabilities;
 use crate::command::{CalculatedCommit, WriteCommand};
 
 /// Place of a commit among the reads and writes of its keys. Other writes have an empty one.
@@ -28,6 +29,7 @@ impl Shared {
         &self,
         command: &mut impl WriteCommand,
         view: &ReadView,
+        client: ClientCapabilities,
         has_met_rival: bool,
     ) -> Result<CommitSlot, Blocker> {
         let Some(commit) = command.calculated_commit() else { return Ok(CommitSlot::default()) };
@@ -49,7 +51,9 @@ impl Shared {
             Some(_) => None,
             None => self.unconfirmed_ts(&commit, largest, registration.min_commit_ts()).await,
         };
-        if let Some(ts) = unconfirmed.filter(|_| !commit.accepts_fallback) {
+        if let Some(ts) =
+            unconfirmed.filter(|_| !commit.implies_fallback && !client.accepts_fallback)
+        {
             return Err(Blocker::Scheduler(ts));
         }
         let (is_valid, newer_write) = match known.unwrap_or_else(validate) {

@@ -57,7 +57,7 @@ impl Shared {
     }
 
     fn must_wait(&self, ctx: &CommandContext, commit_ts: Timestamp) -> bool {
-        !ctx.awaits_commit_ts
+        !ctx.client.awaits_commit_ts
             && !self.concurrency.future_ts().is_past(commit_ts)
             && !flaw::has(TxnFlaw::NoCommitWait)
     }

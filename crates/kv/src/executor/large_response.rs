@@ -24,7 +24,7 @@ impl Executor {
         command: C,
     ) -> Error {
         let limit = self.shared.response_size_max as u64;
-        if ctx.asks_for_less {
+        if ctx.client.asks_for_less {
             return RegionError::ResponseTooLarge { limit }.into();
         }
         // A follower sends the client to the leader, which alone can split.

@@ -149,7 +149,7 @@ impl WriteCommand for SerializablePrewrite {
 
     fn calculated_commit(&self) -> Option<CalculatedCommit<'_>> {
         let received_ts = self.prewrite.min_commit_ts;
-        Some(CalculatedCommit { reads: &self.reads, received_ts, accepts_fallback: true })
+        Some(CalculatedCommit { reads: &self.reads, received_ts, implies_fallback: true })
     }
 
     fn refuse_changed(

@@ -112,8 +112,8 @@ impl<'a> WriteWaiter<'a> {
     ) -> Result<Option<KeyError>, RegionError> {
         let clock = &*self.shared.clock;
         let table = self.shared.concurrency.wait_table();
-        // That client fails at a refusal, and times out after two seconds.
-        let must_pass = self.ctx.may_be_rust_client() && !flaw::has(TxnFlaw::ReservationRefusesAll);
+        let must_pass =
+            !self.ctx.client.retries_when_busy && !flaw::has(TxnFlaw::ReservationRefusesAll);
         while !flaw::has(TxnFlaw::ReservationsIgnored)
             && let Some((place, key)) = table.queue_for_claim(txn, &keys, clock.now())
         {

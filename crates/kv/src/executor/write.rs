@@ -98,7 +98,8 @@ impl Executor {
             }
             let LatchedView { replica, view, latches } =
                 shared.latch_and_view(ctx, &command, timer).await?;
-            let slot = shared.commit_slot(&mut command, &view, waiter.has_met_rival()).await;
+            let slot =
+                shared.commit_slot(&mut command, &view, ctx.client, waiter.has_met_rival()).await;
             let CommitSlot { registration, newer_write } = match slot {
                 Ok(slot) => slot,
                 Err(found) => {
@@ -159,7 +160,8 @@ impl Executor {
         view: &ReadView,
         max_ts: Timestamp,
     ) -> Option<Result<Outcome<C::Reply>, Error>> {
-        let view = RegionView { max_ts, ..self.shared.region_view(view, &ctx.rules) };
+        let client = ctx.client;
+        let view = RegionView { max_ts, client, ..self.shared.region_view(view, &ctx.rules) };
         if command.is_long() { None } else { without_disk_reads(|| decide(command, view)) }
     }
 
@@ -174,8 +176,9 @@ impl Executor {
         let shared = self.shared.clone();
         let view = view.clone();
         let rules = ctx.rules.clone();
+        let client = ctx.client;
         let deciding = self.run_blocking(move || {
-            let view = RegionView { max_ts, ..shared.region_view(&view, &rules) };
+            let view = RegionView { max_ts, client, ..shared.region_view(&view, &rules) };
             let outcome = decide(&command, view);
             (command, outcome)
         });
@@ -288,11 +291,10 @@ impl Shared {
         view: &ReadView,
         lock: Option<&PessimisticLock>,
     ) -> bool {
-        // That client locks a key again when it writes it. So its prewrite would not notice that
-        // the lock of its read was lost, and overwrite a commit that came in between.
-        let hides_loss = ctx.may_be_rust_client() && lock.is_some_and(|it| it.returns_values);
+        let hides_loss = !ctx.client.detects_lost_locks && lock.is_some_and(|it| it.returns_values);
         // A region with one replica has no failover that the transaction could survive.
-        let spares_abort = self.replicates_sql_locks && ctx.is_sql && view.region.peers.len() > 1;
+        let spares_abort =
+            self.replicates_sql_locks && ctx.client.is_sql && view.region.peers.len() > 1;
         self.replicates_pessimistic_locks || hides_loss || spares_abort
     }
 

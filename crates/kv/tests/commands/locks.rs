@@ -8,7 +8,7 @@ use futures_executor::block_on;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
-use kiva_base::{Clock, Key, RegionId, Timestamp};
+use kiva_base::{Key, RegionId, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{Options, WaitPolicy};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
@@ -282,15 +282,15 @@ fn only_a_replicated_lock_survives_a_crash() {
 }
 
 #[test]
-fn a_locking_read_is_replicated_if_it_may_be_of_the_rust_client() {
-    for has_deadline in [false, true] {
+fn a_locking_read_is_replicated_if_its_client_would_miss_the_loss() {
+    for detects_lost_locks in [false, true] {
         let mut store = Store::new();
-        store.ctx.deadline = has_deadline.then(|| store.clock.now() + LOCK_WAIT_MAX);
+        store.ctx.client.detects_lost_locks = detects_lost_locks;
         let read = locking_read("k", 1);
         let locked = block_on(store.executor.lock(&store.ctx, read, WaitPolicy::Fail));
         locked.expect("the store works").expect("the key is unlocked");
         let rival = lock(&store.crash(Options::new(7)), "k", 2, Duration::ZERO);
-        assert_eq!(rival.is_ok(), has_deadline);
+        assert_eq!(rival.is_ok(), detects_lost_locks);
     }
 }
 
@@ -299,7 +299,7 @@ fn a_lock_of_a_sql_server_is_replicated_if_there_are_several_replicas() {
     let survives = |mut store: Store, is_sql, replicates_sql_locks| {
         let options = Options { replicates_sql_locks, ..Options::new(7) };
         store = store.crash(options.clone());
-        store.ctx.is_sql = is_sql;
+        store.ctx.client.is_sql = is_sql;
         lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
         lock(&store.crash(options), "k", 2, Duration::ZERO).is_err()
     };

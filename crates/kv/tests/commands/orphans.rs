@@ -184,8 +184,9 @@ fn expired_pessimistic_lock(store: &Store) -> CheckStatus {
 
 /// The official Rust client then rolls back all locks of the transaction.
 #[test]
-fn an_expired_pessimistic_primary_is_final_for_a_client_without_a_deadline() {
-    let store = Store::new();
+fn an_expired_pessimistic_primary_is_final_for_a_client_that_ignores_the_action() {
+    let mut store = Store::new();
+    store.ctx.client.reads_status_action = false;
     let late = expired_pessimistic_lock(&store);
     assert!(matches!(check_impatiently(&store, late), Ok(TxnStatus::RolledBack { .. })));
     let request = Prewrite {
@@ -199,8 +200,7 @@ fn an_expired_pessimistic_primary_is_final_for_a_client_without_a_deadline() {
 /// The store resolves a lock at the same time as the client that has met it.
 #[test]
 fn the_second_check_of_an_expired_pessimistic_primary_does_not_fail() {
-    let mut store = Store::new();
-    store.ctx.deadline = Some(store.clock.now() + Duration::from_secs(60));
+    let store = Store::new();
     let late = expired_pessimistic_lock(&store);
     for action in [StatusAction::TtlExpirePessimisticRollback, StatusAction::LockNotExistDoNothing]
     {

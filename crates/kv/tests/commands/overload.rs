@@ -248,7 +248,7 @@ fn executor_with_small_responses(store: &Store) -> Executor {
 /// Returns a store whose client asks for less after a response was too large.
 fn store_without_splits() -> Store {
     let mut store = Store::new();
-    store.ctx.asks_for_less = true;
+    store.ctx.client.asks_for_less = true;
     store
 }
 

@@ -197,6 +197,7 @@ fn every_write_is_covered_by_a_latch() {
         let snapshot = kiva_engine::Engine::snapshot(&store.engine);
         let range = KeyRange::ALL;
         let view = kiva_kv::RegionView {
+            client: <_>::default(),
             snapshot: &*snapshot,
             range: &range,
             api: ApiVersion::V1,

@@ -10,6 +10,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `client` | recognition of the client, and its capabilities |
 //! | `context` | target region and flags of a request |
 //! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `gc`, `region`, `debug` | the methods |
 //! | `import` | service for bulk imports |
@@ -22,6 +23,7 @@
 
 mod batch;
 mod changes;
+mod client;
 mod context;
 #[cfg(feature = "sql")]
 mod coprocessor;
@@ -64,16 +66,21 @@ use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::service::health::StoreHealthReporter;
+use client::GrpcLibrary;
 use errors::to_response;
 
 /// Service of one store. Clones share it.
 #[derive(Clone)]
 pub struct StoreService {
+    /// For calls in which the client does not matter.
     methods: Arc<Methods>,
+    by_library: Arc<[Arc<Methods>; GrpcLibrary::ALL.len()]>,
 }
 
 /// Methods from request to response message.
 struct Methods {
+    /// Library of all callers.
+    library: GrpcLibrary,
     cluster: ClusterId,
     executor: Executor,
     health: StoreHealthReporter,
@@ -96,16 +103,31 @@ impl StoreService {
         wakeups: WakeBatch,
         shutdown: Shutdown,
     ) -> Self {
-        Self { methods: Arc::new(Methods { cluster, executor, health, wakeups, shutdown }) }
+        let by_library = Arc::new(GrpcLibrary::ALL.map(|library| {
+            Arc::new(Methods {
+                library,
+                cluster,
+                executor: executor.clone(),
+                health: health.clone(),
+                wakeups: wakeups.clone(),
+                shutdown: shutdown.clone(),
+            })
+        }));
+        Self { methods: by_library[GrpcLibrary::Unknown as usize].clone(), by_library }
+    }
+
+    /// Returns the methods for a call with these headers.
+    fn methods_for(&self, headers: &http::HeaderMap) -> Arc<Methods> {
+        self.by_library[GrpcLibrary::of(headers) as usize].clone()
     }
 
     /// Service for the routes of a port, with limits on message sizes.
     pub(crate) fn into_server(self) -> StoreServer {
-        let methods = self.methods.clone();
+        let service = self.clone();
         let calls = TikvServer::new(self)
             .max_decoding_message_size(REQUEST_SIZE_MAX)
             .max_encoding_message_size(RESPONSE_SIZE_MAX);
-        StoreServer { calls, methods }
+        StoreServer { calls, service }
     }
 }
 
@@ -113,7 +135,7 @@ impl StoreService {
 #[derive(Clone)]
 pub(crate) struct StoreServer {
     calls: TikvServer<StoreService>,
-    methods: Arc<Methods>,
+    service: StoreService,
 }
 
 impl NamedService for StoreServer {
@@ -131,7 +153,7 @@ impl Service<http::Request<Body>> for StoreServer {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         if request.uri().path() == BATCH_COMMANDS {
-            let served = batch::serve(self.methods.clone(), request);
+            let served = batch::serve(self.service.methods_for(request.headers()), request);
             return Box::pin(ready(Ok(served)));
         }
         self.calls.call(request)
@@ -197,10 +219,12 @@ macro_rules! unary {
                 if let Err(reason) = permissions::check(caller, request.get_ref()) {
                     return Box::pin(ready(Ok(Response::new(errors::refusal(reason)))));
                 }
-                if let Err(refusal) = value_limit::check(request.metadata(), request.get_ref()) {
+                let methods = self.methods_for(request.metadata().as_ref());
+                let client = methods.client(&request.get_ref().context);
+                if let Err(refusal) = value_limit::check(client, request.get_ref()) {
                     return Box::pin(ready(to_response(Err(refusal.into())).map(Response::new)));
                 }
-                let answered = self.methods.clone().$method(request.into_inner());
+                let answered = methods.$method(request.into_inner());
                 Box::pin(answered.map(|result| to_response(result).map(Response::new)))
             })*
 

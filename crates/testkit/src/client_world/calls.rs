@@ -183,7 +183,8 @@ impl World {
         let executor = self.stores().executor(store.get());
         // The client tells both to a store over gRPC.
         let deadline = Some(self.clock.now() + timeout);
-        let target = CommandContext { deadline, awaits_commit_ts: true, ..target(&context) };
+        let mut target = CommandContext { deadline, ..target(&context) };
+        target.client.awaits_commit_ts = true;
         // A task, because the command may wait for another one: for its lock, for example.
         self.tasks.borrow_mut().start(Host::Store(store), "command", async move {
             let result = command.execute(&executor, &target, &context).await;

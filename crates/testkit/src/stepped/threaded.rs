@@ -169,6 +169,7 @@ impl ThreadedStore {
             store: leader.peer.store.get(),
             // API version that clients of each mode send.
             api: if api == ApiVersion::V2 { ApiVersion::V2 } else { ApiVersion::V1 },
+            client: kiva_kv::ClientCapabilities::STANDARD,
             ..Default::default()
         };
         let engine = machine.engine.memory;

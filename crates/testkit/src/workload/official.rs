@@ -28,6 +28,7 @@ use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Key, KeyError, RegionError};
 use kiva_client::rpc::{RegionInfo, SchedulerPort, Spawn};
+use kiva_kv::ClientCapabilities;
 use kiva_kv::CommandContext;
 
 pub(crate) use self::commit::OfficialOutcome;
@@ -102,6 +103,11 @@ impl Dialect {
     /// Returns the time for which the client waits for an answer.
     pub fn timeout(self) -> Duration {
         Duration::from_secs(if self == Self::Go { 30 } else { 2 })
+    }
+
+    /// Returns the capabilities for which the service recognises it.
+    pub fn capabilities(self) -> ClientCapabilities {
+        if self == Self::Go { ClientCapabilities::STANDARD } else { ClientCapabilities::default() }
     }
 
     /// Returns the time that its requests grant a store.

@@ -16,9 +16,9 @@
 //! existence: no lock could tell other clients, or a repetition, that the check has passed. Zero
 //! timestamps in the reply report the fallback.
 //!
-//! A client that [accepts no fallback](Prewrite::accepts_fallback) gets none from `Async`. It lists
-//! its checked keys among the secondaries and commits them, so they are locked like the others. In
-//! the remaining cases it is refused.
+//! A client that [accepts no fallback](super::PrewriteRules) gets none from `Async`. TiKV's Rust
+//! client lists its checked keys among the secondaries and commits them, so they are locked like
+//! the others. In the remaining cases it is refused.
 
 use kiva_base::error::{KeyError, LockKind};
 use kiva_base::{ClusterVersion, EncodedKey, Timestamp};
@@ -54,9 +54,10 @@ struct AcceptedMutation<'a> {
 }
 
 impl<'a> AcceptedMutations<'a> {
-    pub(super) fn of(request: &Prewrite) -> Self {
+    pub(super) fn of(request: &Prewrite, accepts_fallback: bool) -> Self {
         let is_async = matches!(request.mode, CommitMode::Async { .. });
-        Self { must_stay_async: is_async && !request.accepts_fallback(), ..Self::default() }
+        let accepts_fallback = accepts_fallback || flaw::has(TxnFlaw::FallbackForEveryClient);
+        Self { must_stay_async: is_async && !accepts_fallback, ..Self::default() }
     }
 
     /// Adds a mutation.

@@ -133,6 +133,12 @@ impl TimedStore {
     }
 }
 
+fn of_waiting_client(ctx: &CommandContext) -> CommandContext {
+    let mut ctx = ctx.clone();
+    ctx.client.awaits_commit_ts = true;
+    ctx
+}
+
 #[test]
 fn a_commit_above_a_read_in_the_future_is_visible_once_it_is_acknowledged() {
     for mode in [CommitMode::OnePhase, CommitMode::Async { secondaries: Vec::new() }] {
@@ -172,7 +178,7 @@ fn the_store_waits_for_a_repeated_commit_unless_the_client_does() {
     let Store { executor, ctx, .. } = &timed.store;
     let commit_ts = timed.ahead(HORIZON_SLACK_MS);
     let put = Prewrite { min_commit_ts: commit_ts, ..timed.put("k", CommitMode::OnePhase) };
-    let waiting_client = CommandContext { awaits_commit_ts: true, ..ctx.clone() };
+    let waiting_client = of_waiting_client(ctx);
     block_on(executor.write(&waiting_client, put.clone())).unwrap().unwrap();
     assert_eq!(timed.requests(), 0);
 
@@ -192,7 +198,7 @@ fn a_serializable_transaction_commits_in_one_phase_only_in_the_past() {
     {
         let timed = TimedStore::new();
         let Store { executor, ctx, .. } = &timed.store;
-        let ctx = &CommandContext { awaits_commit_ts: true, ..ctx.clone() };
+        let ctx = &of_waiting_client(ctx);
         let prewrite = timed.put("k", CommitMode::OnePhase);
         if let Some(lead_ms) = lead_ms {
             timed.oracle.allocate();

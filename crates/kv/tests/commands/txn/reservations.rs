@@ -35,20 +35,21 @@ fn claim(store: &Store, keys: KeyRange) {
 }
 
 #[test]
-fn after_its_wait_only_a_write_with_a_deadline_is_refused() {
+fn after_its_wait_only_a_write_that_will_be_repeated_is_refused() {
     let store = leader_store();
     let Store { executor, ctx, clock, .. } = &store;
     claim_all_keys(&store);
-    let write = |deadline| {
-        let ctx = CommandContext { deadline, ..ctx.clone() };
+    let write = |retries_when_busy| {
+        let mut ctx = ctx.clone();
+        ctx.client.retries_when_busy = retries_when_busy;
         let mut write = pin!(executor.write(&ctx, prewrite(&[("k", MutationOp::Delete)], 10)));
         assert!(write.as_mut().now_or_never().is_none());
         clock.advance(LOCK_WAIT_MAX);
         block_on(write)
     };
-    let refused = write(Some(clock.now() + Reserve::HOLD_MAX));
+    let refused = write(true);
     assert!(matches!(refused, Err(Error::Region(RegionError::ServerIsBusy { .. }))), "{refused:?}");
-    write(None).unwrap().unwrap();
+    write(false).unwrap().unwrap();
 }
 
 /// Starts a command of a younger transaction on the key `k`. It returns true if it has succeeded.
@@ -240,6 +241,6 @@ fn a_writer_passes_a_claim_whose_owner_waits_for_it_through_another() {
 }
 
 kiva_testkit::witnesses! {
-    TxnFlaw::ReservationRefusesAll => after_its_wait_only_a_write_with_a_deadline_is_refused,
+    TxnFlaw::ReservationRefusesAll => after_its_wait_only_a_write_that_will_be_repeated_is_refused,
     TxnFlaw::ReservedKeysTriedOneByOne => a_locking_scan_passes_a_reserved_range_in_one_step,
 }

@@ -9,6 +9,7 @@ use kiva_txn::{Isolation, ReadRules};
 use tonic::Status;
 
 use super::Methods;
+use super::client::{ClientKind, GrpcLibrary};
 
 impl Methods {
     /// Refuses a request for another cluster. Requests without a cluster id are accepted.
@@ -28,11 +29,15 @@ impl Methods {
         }
     }
 
+    pub(super) fn client(&self, context: &Option<Context>) -> ClientKind {
+        context.as_ref().map_or(ClientKind::Unknown, |it| ClientKind::of(self.library, it))
+    }
+
     /// Target region as the client knows it. The request's deadline starts now.
     pub(super) fn target(&self, context: &Option<Context>) -> CommandContext {
-        context
-            .as_ref()
-            .map_or_else(CommandContext::default, |it| target(it, self.executor.clock()))
+        context.as_ref().map_or_else(CommandContext::default, |it| {
+            target(it, self.library, self.executor.clock())
+        })
     }
 
     /// Target region of a read at `version`, with the rules for the locks that it meets: from the
@@ -59,7 +64,9 @@ impl Methods {
     }
 }
 
-fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
+fn target(context: &Context, library: GrpcLibrary, clock: &dyn Clock) -> CommandContext {
+    let client = ClientKind::of(library, context);
+    client.log_once();
     let (peer, store) = context.peer.as_ref().map_or((0, 0), |peer| (peer.id, peer.store_id));
     let wait = Duration::from_millis(context.max_execution_duration_ms);
     CommandContext {
@@ -82,17 +89,14 @@ fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
         stale_read: context.stale_read,
         rules: ReadRules::default(),
         flashback: Timestamp::ZERO,
-        // TiDB names a resource group in every request, and the clients for keys and values none.
-        is_sql: (context.resource_control_context.as_ref())
-            .is_some_and(|control| !control.resource_group_name.is_empty()),
-        asks_for_less: context.asks_for_less,
-        awaits_commit_ts: context.awaits_commit_ts,
+        client: client.capabilities(context),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use kiva_base::{ManualClock, Moment};
+    use kiva_kv::ClientCapabilities;
     use kiva_proto::metapb::{Peer, RegionEpoch};
 
     use super::*;
@@ -111,10 +115,6 @@ mod tests {
             stale_read: true,
             asks_for_less: true,
             awaits_commit_ts: true,
-            resource_control_context: Some(Box::new(kvrpcpb::ResourceControlContext {
-                resource_group_name: "default".into(),
-                ..Default::default()
-            })),
             ..Default::default()
         };
         let expected = CommandContext {
@@ -129,12 +129,17 @@ mod tests {
             stale_read: true,
             rules: ReadRules::default(),
             flashback: Timestamp::ZERO,
-            is_sql: true,
-            asks_for_less: true,
-            awaits_commit_ts: true,
+            client: ClientCapabilities {
+                asks_for_less: true,
+                awaits_commit_ts: true,
+                ..ClientCapabilities::STANDARD
+            },
         };
-        assert_eq!(format!("{:?}", target(&sent, &clock)), format!("{expected:?}"));
-        let empty = target(&Context::default(), &clock);
+        assert_eq!(
+            format!("{:?}", target(&sent, GrpcLibrary::Tonic, &clock)),
+            format!("{expected:?}")
+        );
+        let empty = target(&Context::default(), GrpcLibrary::Unknown, &clock);
         assert_eq!(format!("{empty:?}"), format!("{:?}", CommandContext::default()));
     }
 }

@@ -11,7 +11,7 @@ use kiva_api::store::{
 };
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::Timestamp;
-use kiva_kv::{CommandContext, DeleteVersions, Dispatch, Error, WaitPolicy};
+use kiva_kv::{DeleteVersions, Dispatch, Error, WaitPolicy};
 use kiva_proto::kvrpcpb::*;
 
 use super::{MethodFuture, Methods};
@@ -151,7 +151,8 @@ impl Methods {
         request: ScanLockRequest,
     ) -> Result<ScanLockResponse, Error> {
         // No client shortens its pages of locks.
-        let target = CommandContext { asks_for_less: false, ..self.target(&request.context) };
+        let mut target = self.target(&request.context);
+        target.client.asks_for_less = false;
         let command = ScanLock::decode(request);
         Ok(ScanLockResponse::from_reply(Ok(command.dispatch(&self.executor, &target).await?)))
     }

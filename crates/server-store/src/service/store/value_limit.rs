@@ -7,10 +7,6 @@
 //! | Go, Java | hundreds of megabytes |
 //! | Rust 0.4 | 4 MiB, or `Config::with_grpc_max_decoding_message_size` |
 //! | Python 0.0.4, Rust before 0.4 | 4 MiB, fixed |
-//!
-//! The last ones are recognised by the name of their gRPC library, and by the missing support for
-//! compressed responses. A Rust 0.4 client with the default limit looks like one with a higher
-//! limit, and may write larger values.
 
 use std::any::Any;
 
@@ -18,26 +14,17 @@ use kiva_kv::Refusal;
 use kiva_proto::kvrpcpb::{
     FlushRequest, PrewriteRequest, RawBatchPutRequest, RawCasRequest, RawPutRequest,
 };
-use tonic::metadata::MetadataMap;
 
+use super::client::ClientKind;
 use crate::limits::FIXED_CLIENT_VALUE_MAX;
 
-/// `user-agent` prefix of clients with a fixed limit.
-const FIXED_CLIENT: &str = "tonic/0.10.";
-
 /// Refuses a write with a value that its client could not read back.
-pub(super) fn check(metadata: &MetadataMap, request: &dyn Any) -> Result<(), Refusal> {
-    let size = longest_value(request);
-    if size <= FIXED_CLIENT_VALUE_MAX || !has_fixed_limit(metadata) {
+pub(super) fn check(client: ClientKind, request: &dyn Any) -> Result<(), Refusal> {
+    let size = if client.has_fixed_response_limit() { longest_value(request) } else { 0 };
+    if size <= FIXED_CLIENT_VALUE_MAX {
         return Ok(());
     }
     Err(Refusal::ValueNotReadable { size, limit: FIXED_CLIENT_VALUE_MAX })
-}
-
-fn has_fixed_limit(metadata: &MetadataMap) -> bool {
-    let agent = metadata.get("user-agent").and_then(|agent| agent.to_str().ok());
-    agent.is_some_and(|agent| agent.starts_with(FIXED_CLIENT))
-        && !metadata.contains_key("grpc-accept-encoding")
 }
 
 /// Size of the longest value in a write; zero for other requests.
@@ -69,33 +56,19 @@ mod tests {
 
     #[test]
     fn a_client_with_a_fixed_limit_writes_what_it_can_read() {
-        let client = |agent: &'static str, encodings: Option<&'static str>| {
-            let mut metadata = MetadataMap::new();
-            metadata.insert("user-agent", agent.parse().expect("it is text"));
-            if let Some(encodings) = encodings {
-                let encodings = encodings.parse().expect("it is text");
-                metadata.insert("grpc-accept-encoding", encodings);
-            }
-            metadata
-        };
         let put = |size| RawPutRequest { value: vec![0; size].into(), ..Default::default() };
-        let python = client("tonic/0.10.2", None);
-        assert!(check(&python, &put(FIXED_CLIENT_VALUE_MAX)).is_ok());
+        let python = ClientKind::Python;
+        assert!(check(python, &put(FIXED_CLIENT_VALUE_MAX)).is_ok());
         let large = FIXED_CLIENT_VALUE_MAX + 1;
         let refused =
-            check(&python, &put(large)).expect_err("the value is above the client's limit");
+            check(python, &put(large)).expect_err("the value is above the client's limit");
         assert!(refused.to_string().contains("read back"), "{refused}");
-        for other in [
-            client("tonic/0.10.2", Some("gzip,identity")),
-            client("grpc-go/1.64.0", None),
-            client("tonic/0.14.9", None),
-            MetadataMap::new(),
-        ] {
-            assert!(check(&other, &put(large)).is_ok(), "{other:?}");
+        for other in [ClientKind::Rust, ClientKind::Go, ClientKind::Kiva, ClientKind::Unknown] {
+            assert!(check(other, &put(large)).is_ok(), "{other:?}");
         }
         let mutation = Mutation { value: vec![0; large].into(), ..Default::default() };
         let prewrite = PrewriteRequest { mutations: vec![mutation], ..Default::default() };
-        assert!(check(&python, &prewrite).is_err());
-        assert!(check(&python, &RawGetRequest::default()).is_ok());
+        assert!(check(python, &prewrite).is_err());
+        assert!(check(python, &RawGetRequest::default()).is_ok());
     }
 }

@@ -170,7 +170,7 @@ impl SimPorts {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let ports = self.clone();
-        let store_waits = !request.target.awaits_commit_ts;
+        let store_waits = !request.target.client.awaits_commit_ts;
         let reply = self.call_store(store, request, timeout);
         Box::pin(async move {
             let reply = match reply.await? {

@@ -47,7 +47,8 @@ pub(super) async fn execute(
 ) -> Result<KvReply, StoreError> {
     let clock = executor.clock();
     let began = clock.now();
-    let target = &CommandContext { deadline: dialect.time_limit().map(|it| began + it), ..target };
+    let deadline = dialect.time_limit().map(|limit| began + limit);
+    let target = &CommandContext { deadline, client: dialect.capabilities(), ..target };
     let leadership = || {
         let info = executor.router().read_delegate(RegionId::new(target.region)?)?.info();
         info.is_leader().then_some((info.term, info.region.epoch))
