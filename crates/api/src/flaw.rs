@@ -115,6 +115,8 @@ kiva_base::seeded_flaws! {
         SkipEndsDeletedKeys,
         /// A settle denies a commit whose record a range deletion has removed.
         SettleIgnoresJournal,
+        /// A lock-only commit that is decided beside an import makes reads skip its version.
+        ImportHiddenByLockCommit,
     }
 }
 

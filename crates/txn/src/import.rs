@@ -2,11 +2,18 @@
 //!
 //! The client guarantees that no transaction uses the keys meanwhile: TiDB fills an index that is
 //! not public yet, or an empty table. A repetition writes the same records again.
+//!
+//! It takes no latches. So a lock-only commit that is decided at the same time may get a
+//! [last change](Write::last_change) that skips the new version. Such a commit follows other records
+//! without data, so the caller [finds](keys_to_repair) those keys afterwards, and
+//! [repairs](repair_last_changes) them under their latches.
 
 use bytes::Bytes;
 use kiva_base::{ClusterVersion, EncodedKey, Key, KeyRange, Timestamp, codec};
-use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
+use kiva_engine::{Cf, EngineSnapshot, Order, VersionKind, WriteBatch};
 
+use crate::cursor::Cursor;
+use crate::flaw::{self, TxnFlaw};
 use crate::limits::NARROW_VALUE_SIZE_MAX;
 use crate::outcome::TxnError;
 use crate::reader::{MvccReader, end_of_records};
@@ -64,13 +71,66 @@ pub fn write_versions(
     Ok(writer.into_batch())
 }
 
+/// Returns the keys of an applied request that have a record without data above their last earlier
+/// change.
+pub fn keys_to_repair(
+    view: &dyn EngineSnapshot,
+    request: &WriteVersions,
+) -> Result<Vec<Key>, TxnError> {
+    let range = range_of_records(request).filter(|_| !flaw::has(TxnFlaw::ImportHiddenByLockCommit));
+    let Some(range) = range else { return Ok(Vec::new()) };
+    let mut records = Cursor::open(view, Cf::Write, &range, Order::Forward)?;
+    let mut keys = Vec::new();
+    for (key, _) in &request.pairs {
+        let encoded = key.encode();
+        if !records.step_until(|stored| stored >= encoded.as_bytes())? {
+            records.seek(encoded.0.to_vec())?;
+        }
+        while let Some((stored, record)) = records.current()
+            && stored.starts_with(encoded.as_bytes())
+        {
+            if Write::version_kind(record) == Some(VersionKind::Unchanged) {
+                keys.push(key.clone());
+                break;
+            } else if codec::split_version(stored).is_some_and(|(_, ts)| ts < request.commit_ts) {
+                break;
+            }
+            records.advance()?;
+        }
+    }
+    Ok(keys)
+}
+
+/// Request to make reads of these keys find their imported versions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RepairLastChanges {
+    /// Commit timestamp of the versions.
+    pub commit_ts: Timestamp,
+    /// Keys that [`keys_to_repair`] has returned.
+    pub keys: Vec<Key>,
+}
+
+/// Returns the batch with the corrected records, which is mostly empty.
+pub fn repair_last_changes(
+    view: &dyn EngineSnapshot,
+    request: &RepairLastChanges,
+) -> Result<WriteBatch, TxnError> {
+    let reader = MvccReader::new(view);
+    let mut writer = MvccWriter::new();
+    for key in &request.keys {
+        rewrite_newer_records(&reader, &mut writer, &key.encode(), request.commit_ts)?;
+    }
+    Ok(writer.into_batch())
+}
+
+fn range_of_records(request: &WriteVersions) -> Option<KeyRange> {
+    let ((first, _), (last, _)) = request.pairs.first().zip(request.pairs.last())?;
+    KeyRange::new(first.encode().0, end_of_records(last.encode().as_bytes()))
+}
+
 /// Returns true if there is a write record in the range of the keys, which is mostly new.
 fn has_records(view: &dyn EngineSnapshot, request: &WriteVersions) -> Result<bool, TxnError> {
-    let bounds = request.pairs.first().zip(request.pairs.last());
-    let range = bounds.and_then(|((first, _), (last, _))| {
-        KeyRange::new(first.encode().0, end_of_records(last.encode().as_bytes()))
-    });
-    let Some(range) = range else { return Ok(false) };
+    let Some(range) = range_of_records(request) else { return Ok(false) };
     Ok(view.iter(Cf::Write, &range, Order::Forward).next_key()?.is_some())
 }
 

@@ -175,7 +175,9 @@ pub use duplicates::{Duplicate, FindDuplicates, FoundDuplicates, find_duplicates
 pub use flashback::{FindOldValues, OldValues, find_old_values};
 pub use get::get;
 pub use heartbeat::heartbeat;
-pub use import::{WriteVersions, write_versions};
+pub use import::{
+    RepairLastChanges, WriteVersions, keys_to_repair, repair_last_changes, write_versions,
+};
 pub use kiva_api::store::{
     AssertionLevel, BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus,
     Cleanup, Commit, CommitMode, Get, Heartbeat, LockedKey, Mutation, MutationOp, Pair,

@@ -3,7 +3,9 @@
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Feature, Key, KeyRange, Timestamp};
 use kiva_raftstore::proposal::Guard;
-use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, WriteVersions};
+use kiva_txn::{
+    Duplicate, FindDuplicates, FoundDuplicates, Outcome, RepairLastChanges, WriteVersions,
+};
 
 use crate::command::{
     Command, KeyAccess, KeyVisitor, LatchKeys, ReadCommand, ReadStats, RegionView, WriteCommand,
@@ -49,6 +51,7 @@ impl Drop for ProposedImport {
 
 impl WriteCommand for WriteVersions {
     /// Takes none: no version depends on what is stored, and all writers would wait for so many.
+    /// [`RepairLastChanges`] follows for the few keys that need them.
     fn latches(&self, _api: ApiVersion) -> LatchKeys {
         LatchKeys::new()
     }
@@ -81,6 +84,29 @@ impl WriteCommand for WriteVersions {
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
         let batch = kiva_txn::write_versions(view.snapshot, self, view.cluster_version)?;
         Ok(Outcome { batch, reply: () })
+    }
+}
+
+impl Command for RepairLastChanges {
+    type Reply = ();
+    const MODE: KeyMode = KeyMode::Txn;
+
+    fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        check(KeyAccess::Keys(&self.keys))
+    }
+}
+
+impl WriteCommand for RepairLastChanges {
+    fn latches(&self, _api: ApiVersion) -> LatchKeys {
+        self.keys.iter().map(Key::encode).collect()
+    }
+
+    fn is_long(&self) -> bool {
+        true
+    }
+
+    fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
+        Ok(Outcome { batch: kiva_txn::repair_last_changes(view.snapshot, self)?, reply: () })
     }
 }
 

@@ -7,12 +7,13 @@
 use futures_util::future::select_all;
 use futures_util::lock::Mutex;
 use kiva_base::{Key, KeyRange, RegionError};
-use kiva_txn::WriteVersions;
+use kiva_txn::{RepairLastChanges, WriteVersions};
 
 use super::upload::UploadFile;
 use crate::command::CommandContext;
 use crate::error::Error;
 use crate::executor::Executor;
+use crate::knobs::IMPORT_CHUNK_PAIRS;
 use crate::limits::{INGEST_RETRY_DELAY, INGEST_WAIT_MAX};
 
 /// Writes all pairs of the file, which must lie in the region of `ctx`. Each entry takes a slot.
@@ -81,8 +82,16 @@ async fn write_prefix(
     } else {
         versions.pairs.len()
     };
-    let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
-    executor.write(ctx, prefix).await.map(|()| count)
+    let prefix = || WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
+    executor.write(ctx, prefix()).await?;
+    let written = prefix();
+    let view = executor.router().engine().snapshot();
+    let keys = executor.run_blocking(move || kiva_txn::keys_to_repair(&*view, &written)).await??;
+    for keys in keys.chunks(IMPORT_CHUNK_PAIRS.get()) {
+        let repair = RepairLastChanges { commit_ts: versions.commit_ts, keys: keys.to_vec() };
+        executor.write(ctx, repair).await?;
+    }
+    Ok(count)
 }
 
 /// Returns the range from the first to the last key, if there are any.

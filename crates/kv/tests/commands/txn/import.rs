@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use kiva_kv::import::{Importer, Upload, UploadId};
 use kiva_kv::limits::{UPLOAD_IDLE_MAX, UPLOADS_MAX};
 use kiva_kv::{CommandContext, Refusal};
-use kiva_txn::FindDuplicates;
+use kiva_txn::{FindDuplicates, MutationOp, RepairLastChanges, WriteVersions};
 use tempfile::TempDir;
 
 use super::changes::{pages, request};
@@ -212,6 +212,32 @@ fn a_feed_learns_of_a_late_import_whose_client_has_disconnected() {
     assert!(answer[0].contains("a bulk import has added versions"), "{answer:?}");
 }
 
+#[test]
+fn a_lock_only_commit_that_has_missed_an_import_does_not_hide_it() {
+    let store = Store::new();
+    let lock = |txn| {
+        write(&store, crate::requests::prewrite(&[("k", MutationOp::Lock)], txn)).unwrap();
+        commit(&["k"], txn, txn + 1)
+    };
+    for txn in (10..100).step_by(2) {
+        write(&store, lock(txn)).unwrap();
+    }
+    // It is decided before the import, and applied between the import and its repair.
+    let racing = lock(300);
+    let decided = kiva_txn::commit(&*store.engine.snapshot(), &racing);
+    let ts = Timestamp(200);
+    let versions = WriteVersions { start_ts: ts, commit_ts: ts, pairs: vec![put("k", "v")] };
+    write(&store, versions.clone());
+    store.engine.write(&decided.unwrap().batch).unwrap();
+    assert_eq!(get(&store, "k", 400), Ok(None));
+
+    let keys = kiva_txn::keys_to_repair(&*store.engine.snapshot(), &versions).unwrap();
+    write(&store, RepairLastChanges { commit_ts: ts, keys });
+    assert_eq!(get(&store, "k", 400), Ok(Some("v".into())));
+}
+
 kiva_testkit::witnesses! {
+    TxnFlaw::ImportHiddenByLockCommit =>
+        a_lock_only_commit_that_has_missed_an_import_does_not_hide_it,
     TxnFlaw::ImportNotedByCaller => a_feed_learns_of_a_late_import_whose_client_has_disconnected,
 }
