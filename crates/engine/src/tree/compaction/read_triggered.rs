@@ -7,10 +7,14 @@
 //! 2. A compaction into the last level. It drops tombstones and expired values, and brings each
 //!    delete together with the versions that it hides, in blocks that scans skip.
 //!
-//! Whether that can help is decided by the tree, and not by the reader: versions that already lie in
-//! whole tables of the last level are left alone. So the work ends when the writes do.
+//! Whether that can help is decided by the tree, and not by the reader. It leaves a table of the last
+//! level alone if scans skip it whole, or if such a compaction has written it. So the work ends when
+//! the writes do.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use kiva_base::Timestamp;
 
 use super::CompactionOutcome;
 use super::range::SpanScope;
@@ -57,14 +61,26 @@ impl Shared {
                 plan = self.plan_for(&stretch)?;
             }
             for part in plan.parts {
-                // Without space it is left until scans have paid for it again.
-                if self.compact_span(part, SpanScope::Exact)? == CompactionOutcome::Blocked {
-                    reports.on_stretch(stretch);
-                    return Ok(CompactionOutcome::Blocked);
+                match self.compact_span(part.clone(), SpanScope::Exact)? {
+                    CompactionOutcome::Done => self.mark_as_gathered(&part),
+                    // It is left until scans have paid for it again.
+                    CompactionOutcome::OutOfSpace => {}
+                    CompactionOutcome::Blocked => {
+                        reports.on_stretch(stretch);
+                        return Ok(CompactionOutcome::Blocked);
+                    }
                 }
             }
         }
         Ok(CompactionOutcome::Done)
+    }
+
+    fn mark_as_gathered(&self, span: &KeySpan) {
+        let view = self.views.current();
+        let last_level = view.version.levels_of(&span.start).run(0);
+        for table in last_level.iter().flat_map(|run| run.overlapping(span)) {
+            table.stats.is_gathered.store(true, Ordering::Relaxed);
+        }
     }
 
     fn plan_for(&self, StretchCost { span, entries, .. }: &StretchCost) -> Result<StretchPlan> {
@@ -84,8 +100,8 @@ impl Shared {
     }
 }
 
-/// Returns the parts of a span whose versions do not lie in whole tables of the last level, widened
-/// to their small neighbours. Without those, each step of a queue would leave a tiny table.
+/// Returns the parts of a span in which a compaction may let scans skip more, widened to their small
+/// neighbours. Without those, each step of a queue would leave a tiny table.
 fn scattered_parts(levels: &Levels, span: &KeySpan, small_bytes: u64) -> Result<Vec<KeySpan>> {
     let [upper, _] = levels.split(1);
     let last_level = |span| levels.run(0).into_iter().flat_map(move |it| it.overlapping(span));
@@ -94,13 +110,18 @@ fn scattered_parts(levels: &Levels, span: &KeySpan, small_bytes: u64) -> Result<
     let is_small = |it: &Sstable| {
         it.totals.bytes < small_bytes && !flaw::has(EngineFlaw::DeletedKeysStayInTinyTables)
     };
+    // A table that reaches beyond the stretch would only be cut once more.
+    let may_improve = |it: &Sstable| {
+        span.covers(&it.span)
+            && !it.is_deleted_at(Timestamp::MAX)
+            && !it.stats.is_gathered.load(Ordering::Relaxed)
+    };
     let mut parts = Vec::new();
     // Pieces in a row that are scattered or small, and whether any of them is scattered.
     let mut open: Option<(KeySpan, bool)> = None;
     for piece in span.clone().cut_at(bounds.into_iter()).iter().filter(|it| !it.is_empty()) {
         let own = || levels.run(0).into_iter().flat_map(|it| it.overlapping(piece));
-        // A table that reaches beyond the stretch would only be cut once more.
-        let mut is_scattered = own().any(|it| !it.is_whole() && span.covers(&it.span));
+        let mut is_scattered = own().any(|it| may_improve(it));
         for (_, run) in upper {
             is_scattered =
                 is_scattered || RunCursor::of_run(run, None, &mut scan_of(piece))?.is_some();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::deleted::DeletedSince;
 use crate::CompactionFilterFactory;
@@ -20,18 +20,15 @@ pub(crate) struct TableStats {
     pub(crate) expiries: Option<Expiries>,
     /// One more than [`Self::hidden_bytes`]; zero while that is unknown.
     hidden: AtomicU64,
+    /// True if a read-triggered compaction has written it, so that another one would not help.
+    pub(crate) is_gathered: AtomicBool,
     /// Property of its file, from the first scan on.
     pub(super) deleted_since: OnceLock<DeletedSince>,
 }
 
 impl TableStats {
     pub(crate) fn new(are_blobs_estimated: bool, expiries: Option<Expiries>) -> Self {
-        Self {
-            are_blobs_estimated,
-            expiries,
-            hidden: AtomicU64::new(0),
-            deleted_since: OnceLock::new(),
-        }
+        Self { are_blobs_estimated, expiries, ..Self::default() }
     }
 
     /// Returns the bytes of its tombstones, and of the next older entries of its keys.
