@@ -117,6 +117,10 @@ kiva_base::seeded_flaws! {
         SettleIgnoresJournal,
         /// A lock-only commit that is decided beside an import makes reads skip its version.
         ImportHiddenByLockCommit,
+        /// A cleanup rolls back the expired primary of an async commit, which may be committed.
+        CleanupEndsAsyncCommit,
+        /// A feed forgets the request for a region after an error.
+        FeedForgetsFailedRequest,
     }
 }
 

@@ -5,6 +5,7 @@ use kiva_base::error::KeyError;
 use kiva_base::{EncodedKey, Timestamp};
 use kiva_engine::EngineSnapshot;
 
+use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
@@ -43,7 +44,8 @@ pub fn cleanup(
     if let Some(lock) = lock.as_ref().filter(|lock| lock.start_ts == request.start_ts) {
         // An async commit may already be committed, and this key alone cannot tell.
         let is_alive = !request.current_ts.is_zero() && !lock.is_expired(request.current_ts);
-        if is_alive || lock.async_commit.is_some() {
+        let is_async = lock.async_commit.is_some() && !flaw::has(TxnFlaw::CleanupEndsAsyncCommit);
+        if is_alive || is_async {
             let info = lock.info(&request.key);
             return Ok(Outcome::refused(KeyError::Locked(Box::new(info))));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kiva_api::flaw::{self, TxnFlaw};
 use kiva_api::store::{FindQuietRanges, KeyVersion, ScanChanges, VersionPosition};
 use kiva_base::{Key, KeyRange, Timestamp};
 
@@ -78,7 +79,9 @@ impl FeedRound {
                     self.started.extend(rest);
                 }
                 Err(error) => {
-                    self.started.push(request);
+                    if !flaw::has(TxnFlaw::FeedForgetsFailedRequest) {
+                        self.started.push(request);
+                    }
                     errors.push(error);
                 }
             }

@@ -129,6 +129,30 @@ fn a_region_that_is_down_holds_up_only_its_own_feeds() {
 }
 
 #[test]
+fn a_feed_that_is_called_again_after_an_error_has_lost_nothing() {
+    let world = World::txn(&["h"]);
+    for (region, store) in world.regions().iter().zip(1..) {
+        world.set_leader(region.region.id.get(), store);
+    }
+    let client = world.fast_client();
+    let mut feed = world.run(client.watch(KeyRange::ALL).start()).unwrap();
+    put(&world, &client, "a");
+    put(&world, &client, "k");
+    world.state().down.insert(2);
+    let mut events = Vec::new();
+    let error = loop {
+        match world.run(feed.next()) {
+            Ok(event) => events.extend(event),
+            Err(error) => break error,
+        }
+    };
+    assert!(error.is_retryable(), "{error}");
+    world.state().down.clear();
+    events.extend(follow(&world, &mut [feed], 4 * SECOND).concat());
+    assert_eq!(commits(&events).len(), 2, "{events:?}");
+}
+
+#[test]
 fn keyspaces_share_no_changes() {
     let world = World::new(ApiVersion::V2, 1, &[]);
     let group = FeedGroup::new(MEMORY);
@@ -216,4 +240,8 @@ fn a_feed_in_a_group_delivers_what_it_would_alone() {
         };
         world.run(join(writer, join_all((0..8).map(consumer))));
     }
+}
+
+kiva_testkit::witnesses! {
+    TxnFlaw::FeedForgetsFailedRequest => a_feed_that_is_called_again_after_an_error_has_lost_nothing,
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_executor::block_on;
 use kiva_base::error::DEADLINE_EXCEEDED;
-use kiva_base::{Clock, Key, RegionError, RegionId, Timestamp};
+use kiva_base::{Clock, Key, KeyError, RegionError, RegionId, Timestamp};
 use kiva_kv::{CommandContext, Error};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_testkit::stepped::ThreadedStore as Store;
-use kiva_txn::{CommitMode, Get, MutationOp, Prewrite, PrewriteReply};
+use kiva_txn::{Cleanup, CommitMode, Get, MutationOp, Prewrite, PrewriteReply};
 
 use crate::requests::prewrite;
 
@@ -188,7 +188,18 @@ fn a_proposed_write_is_visible_although_its_caller_disconnected() {
     }
 }
 
+/// Its other keys may be locked as well, and then it is committed.
+#[test]
+fn a_cleanup_leaves_an_async_commit_alone_however_old() {
+    let store = leader_store();
+    deliver_timestamp(&store, 50);
+    write(&store, "k", 10, CommitMode::Async { secondaries: vec!["other".into()] });
+    let cleanup = Cleanup { key: "k".into(), start_ts: Timestamp(10), current_ts: Timestamp::MAX };
+    assert!(matches!(store.write(cleanup), Ok(Err(KeyError::Locked(_)))));
+}
+
 kiva_testkit::witnesses! {
+    TxnFlaw::CleanupEndsAsyncCommit => a_cleanup_leaves_an_async_commit_alone_however_old,
     TxnFlaw::ReadKeepsMaxTs => a_calculated_commit_timestamp_is_above_all_reads,
     TxnFlaw::CommitTsBeforeMaxTsSync =>
         the_first_calculated_commit_after_an_election_waits_for_a_timestamp,

@@ -22,6 +22,7 @@ impl CommandPlace {
             "KvGet" | "KvBatchGet" | "KvScan" | "KvScanLock" => SentBy(Swarm),
             "KvPrewrite" | "KvCommit" | "KvBatchRollback" | "KvTxnHeartBeat" => SentBy(Swarm),
             "KvCheckTxnStatus" | "KvCheckSecondaryLocks" | "KvResolveLock" => SentBy(Swarm),
+            "KvCleanup" => SentBy(Swarm),
             "KvPessimisticLock" | "KVPessimisticRollback" | "KvLockScan" => SentBy(Swarm),
             "KvReserve" | "KvAtomicCommit" | "KvStampLocks" => SentBy(Swarm),
             "KvFlush" | "KvBufferBatchGet" | "BroadcastTxnStatus" => SentBy(Swarm),
@@ -35,7 +36,6 @@ impl CommandPlace {
             "Coprocessor" => LeftOut("reads by the path of KvScan; recorded plans test the rest"),
             "RawCoprocessor" => LeftOut("is always refused"),
             "KvGC" => LeftOut("only asks for a safe point, which the scheduler advances here"),
-            "KvCleanup" => LeftOut("only clients without a model send it; scripts test it"),
             "SplitRegion" => LeftOut("proposes the same split as the scheduler's operators"),
             "MvccGetByKey" | "MvccGetByStartTs" | "GetLockWaitInfo" | "GetHealthFeedback" => {
                 LeftOut("is a diagnosis, and changes nothing")

@@ -89,6 +89,10 @@ impl SimCluster {
     ) {
         self.trace(sim, host, format_args!("receives a request of {client}: {:?}", request.body));
         self.coverage.commands.extend(request.body.method());
+        if let RequestBody::Official(_, command) = &request.body {
+            let cleanup = super::official_ports::earlier_cleanup(command);
+            self.coverage.commands.extend(cleanup.map(|_| "KvCleanup"));
+        }
         let is_command = matches!(
             request.body,
             RequestBody::ClientCommand(_)

@@ -1,6 +1,6 @@
 //! Connections of the [official clients](crate::workload::official), and their commands on a store.
 
-use kiva_api::store::{KvReply, KvRequest};
+use kiva_api::store::{CheckStatus, Cleanup, KvReply, KvRequest};
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Key, RegionError, RegionId};
 use kiva_kv::{CommandContext, Dispatch, Error, Executor, KeyMode, WaitPolicy};
@@ -38,6 +38,18 @@ impl OfficialPorts for SimPorts {
     }
 }
 
+/// Returns the request by which an older client has met the same lock just before, for some checks.
+pub(super) fn earlier_cleanup(request: &KvRequest) -> Option<Cleanup> {
+    let KvRequest::CheckStatus(check) = request else { return None };
+    let CheckStatus { lock_ts: start_ts, current_ts, .. } = *check;
+    // Such clients know no pessimistic locks, whose primary may have changed.
+    (start_ts.0 % 4 == 1 && !check.resolving_pessimistic_lock).then(|| Cleanup {
+        key: check.primary.clone(),
+        start_ts,
+        current_ts,
+    })
+}
+
 /// Executes a command, and checks that an unknown outcome has a reason.
 pub(super) async fn execute(
     executor: &Executor,
@@ -55,6 +67,10 @@ pub(super) async fn execute(
     };
     let before = leadership();
     let command = Box::pin(async {
+        if let Some(cleanup) = earlier_cleanup(&request) {
+            // The status check finds whatever it has done.
+            let _ = executor.write(target, cleanup).await;
+        }
         match request {
             KvRequest::PessimisticLock(lock) => (lock, WaitPolicy::DEFAULT)
                 .dispatch(executor, target)
