@@ -10,7 +10,7 @@ kiva_base::knobs! {
 
     // Writes.
     DELETE_RANGE_KEYS_MAX: usize = 8,
-    DELETE_RANGE_BYTES_MAX: usize = 64,
+    DELETE_RANGE_BYTES_MAX: usize = 16,
     ATOMIC_BATCH_KEYS_MAX: usize = 4,
     ATOMIC_BATCH_SIZE_MAX: usize = 64,
     ATOMIC_SHORT_AGE_MS: u64 = 2,

@@ -5,7 +5,7 @@ kiva_base::knobs! {
     ITERATION_MESSAGES_MAX: usize = 2,
     BATCHED_WRITES_MAX: usize = 100,
     APPLY_BATCH_MAX: usize = 64,
-    APPLY_HEALTH_CHECK_BYTES: usize = 256,
+    APPLY_HEALTH_CHECK_BYTES: usize = 32,
     COMPACT_ENTRIES_MIN: u64 = 5,
     COMPACT_BYTES_MIN: u64 = 1_000,
     PENDING_READ_INDEX_MAX: usize = 1,

@@ -13,7 +13,7 @@ kiva_base::knobs! {
 
     // Batches and pages.
     RESOLVE_LOCKS_MAX: usize = 1,
-    RESOLVE_KEY_BYTES_MAX: usize = 32,
+    RESOLVE_KEY_BYTES_MAX: usize = 8,
     RESOLVE_LOCKS_EXAMINED_MAX: usize = 2,
     GC_RECORDS_MAX: usize = 2,
     GC_BYTES_MAX: usize = 500,

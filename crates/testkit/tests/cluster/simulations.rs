@@ -6,7 +6,7 @@ use std::time::Duration;
 use kiva_api::commands::{COMMANDS, CommandInfo};
 use kiva_client::{ApiVersion, IsolationLevel};
 use kiva_testkit::sim::cluster::{
-    CommandPlace, Incident, SimConfig, WorkloadKind, simulate, simulate_clients,
+    CommandPlace, Incident, SimConfig, WorkloadKind, knobs, simulate, simulate_clients,
 };
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
@@ -108,6 +108,27 @@ fn seeds_draw_every_api_version_that_serves_a_workload() {
             assert_eq!(run.verdict.ends_with("keyspace scans"), api == V2, "{}", run.verdict);
         }
     }
+}
+
+/// Code behind a threshold that no seed crosses is not simulated. `--coverage` lists the same.
+#[test]
+#[ignore = "needs an optimised build"]
+fn seeds_cross_every_threshold_that_has_no_reason_to_be_missed() {
+    let must_be_crossed = |knob: &_| knobs::reason_to_miss(*knob).is_none();
+    let mut missed = Vec::from_iter(knobs::all().filter(must_be_crossed));
+    for seed in 0..2_000 {
+        let runs = pass_with([seed], WorkloadKind::Swarm, FAULT_TIME, |config| {
+            if seed % 2 == 1 {
+                config.use_tree(seed);
+            }
+        });
+        missed.retain(|knob| !runs[0].coverage.thresholds.contains(knob));
+        if missed.is_empty() {
+            return println!("all thresholds are crossed by seed {seed}");
+        }
+    }
+    let names = Vec::from_iter(missed.iter().map(|knob| knob.as_str()));
+    panic!("no seed has crossed {names:?}: shrink them further, or state why in `reason_to_miss`");
 }
 
 /// Every fourth seed runs on the LSM tree.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use kiva_engine::flaw::EngineFlaw;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_scheduler::flaw::SchedulerFlaw;
@@ -63,6 +64,17 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
         TxnFlaw::LateLockStays => Some(&[Gets, Puts, Service, RangeDeletions]),
         TxnFlaw::CommitTsBeforeMaxTsSync => {
             Some(&[Gets, Puts, OnePhase, AsyncCommit, RustClient, SlowTxns, SchedulerOutages])
+        }
+        TxnFlaw::OldestOfBatchHidesRollbacks => {
+            Some(&[Atomics, Settles, OldStarts, Bursts, TimeJumps])
+        }
+        TxnFlaw::TimerPassesNoWakeupOn | TxnFlaw::HolderQueuesForItsKey => {
+            Some(&[LockingGets, Puts, GoClient, RustClient])
+        }
+        TxnFlaw::SettleIgnoresJournal => Some(&[Puts, Settles, RangeDeletions]),
+        TxnFlaw::ImportHiddenByLockCommit => Some(&[Gets, Locks, OnePhase, Imports]),
+        TxnFlaw::CleanupEndsAsyncCommit => {
+            Some(&[Gets, Puts, AsyncCommit, GoClient, RustClient, Disconnects, Crashes])
         }
         TxnFlaw::RollbackReplacesRecord => Some(&[
             Gets,
@@ -144,6 +156,8 @@ fn every_seeded_bug_of_transactions_is_found() {
         TxnFlaw::ScanSkipsLaterDeletes,
         // It needs an import that loses its client between a read of its keys and their validation.
         TxnFlaw::ImportNotedByCaller,
+        // It needs a damaged record, which no fault makes.
+        TxnFlaw::OneFailsItsBatch,
     ];
     let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
@@ -170,10 +184,25 @@ fn every_seeded_bug_of_transactions_is_found() {
             | TxnFlaw::CommitWaitGivesUp
             | TxnFlaw::ReservationRefusesAll
             | TxnFlaw::RepetitionSoughtTooLate
+            | TxnFlaw::ReservedKeysTriedOneByOne
             | TxnFlaw::ResumedCommitFailsAlone => WorkloadKind::Swarm,
             _ => WorkloadKind::Commits,
         };
         (workload, 12)
+    });
+}
+
+/// The rules of cost find these, on the tree and with thousands of keys.
+#[test]
+#[ignore = "needs an optimised build"]
+fn every_seeded_bug_of_the_engine_is_found() {
+    use SwarmFeature::*;
+    search(EngineFlaw::ALL, |_, seed, plant| {
+        let features = SwarmFeatures::of_seed(seed).only(&[Puts, Deletes, ManyKeys, Queues]);
+        simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), |config| {
+            config.use_tree(seed);
+            plant(config);
+        })
     });
 }
 

@@ -111,10 +111,21 @@ impl SimCluster {
 
     /// Checks that every key can still be read on some store.
     pub(super) fn check_good_copies(&mut self) {
-        if self.config.damages_files()
-            && let Some((cf, keys)) =
-                without_copy(&Vec::from_iter(self.machines.iter().map(StoredCopy::of)))
-        {
+        if !self.config.damages_files() {
+            return;
+        }
+        let copies = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
+        let Some((cf, keys)) = without_copy(&copies) else { return };
+        // A range deletion in a memtable hides the damage. After a crash the log repeats it.
+        let reads_keys = |(machine, copy): (&Machine, &StoredCopy)| {
+            let engine = &machine.dir.engine;
+            copy.regions.within(&keys).ranges() == [keys.clone()]
+                && engine.inspect(|| {
+                    let mut entries = engine.snapshot().iter_from_files(cf, &keys);
+                    std::iter::from_fn(|| entries.next().transpose()).all(|entry| entry.is_ok())
+                })
+        };
+        if !self.machines.iter().zip(&copies).any(reads_keys) {
             self.invariants.fail(format!("the last good copy of {keys:?} in {cf:?} is gone"));
         }
     }

@@ -230,7 +230,8 @@ impl SwarmFeatures {
     /// Returns true if the range journal may get entries, after which an outcome can be unknown.
     pub(super) fn may_erase_records(&self) -> bool {
         use SwarmFeature::*;
-        let causes = [Imports, RangeDeletions, Flashbacks, DestroyedRanges, JournalLosses, Upgrade];
+        let causes =
+            [Imports, RangeDeletions, Flashbacks, DestroyedRanges, Backups, JournalLosses, Upgrade];
         causes.into_iter().any(|cause| self.has(cause))
     }
 
