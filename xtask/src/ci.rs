@@ -9,6 +9,7 @@
 mod lanes;
 mod programs;
 mod record;
+mod repeat;
 mod runtime;
 mod steps;
 

@@ -107,6 +107,11 @@ impl StepContext<'_> {
         })
     }
 
+    /// Repeats the quick tests on busy cores.
+    pub(super) fn repeat_tests(&self) -> Result<bool> {
+        super::repeat::run(self.root, &compat::target_dir(self.root)?.join("failed-runs"))
+    }
+
     /// Runs the commands of the tour. Cargo would accept a filter that matches no test.
     pub(super) fn tour(&self) -> Result<bool> {
         let page = fs::read_to_string(self.root.join("docs/tour.md"))?;
