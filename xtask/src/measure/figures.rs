@@ -9,6 +9,7 @@ mod etcd;
 mod heartbeats;
 mod kv;
 mod postgres;
+mod queues;
 
 use std::path::{Path, PathBuf};
 
@@ -31,6 +32,8 @@ enum Comparison {
     Postgres,
     /// The clients for Python and TypeScript beside PostgreSQL's; watches, and a work queue
     Clients,
+    /// The head of a queue after many jobs, beside that of a new one
+    Queues,
     /// Transactions that compete for the same keys: 256 clients beside one
     Contention,
     /// `kiva etcd` beside --etcd
@@ -125,6 +128,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         Comparison::Go => kv::compare(harness, plan, &go::build(root, "go/workloads")?, kv::BY_GO),
         Comparison::Postgres => postgres::compare(harness, plan),
         Comparison::Clients => clients::compare(root, harness, plan),
+        Comparison::Queues => queues::compare(root, harness, plan),
         Comparison::Contention => contention::compare(harness, plan),
         Comparison::EtcdLatency => etcd::latency(harness, plan),
         Comparison::Etcd => etcd::compare(harness, plan),

@@ -71,7 +71,7 @@ fn install(root: &Path, folder: &Path) -> Result<()> {
 }
 
 /// Prints a row for each series of lines with the same name.
-fn print_rows(table: &Table, lines: &str) -> Result<()> {
+pub(super) fn print_rows(table: &Table, lines: &str) -> Result<()> {
     let parse = |line| parse_line(line).with_context(|| format!("no figures in {line:?}"));
     let lines = lines.lines().map(parse).collect::<Result<Vec<_>>>()?;
     for rounds in lines.chunk_by(|one, other| one.0 == other.0) {
