@@ -19,12 +19,14 @@
 //! | [`commands`] | every command of cargo that a document names works |
 //! | [`versions`] | clients, chart and changelog have the version of the workspace |
 //! | [`witnesses`] | every seeded bug names a test that finds it |
+//! | [`knobs`] | a limit that has a knob is read through it |
 
 mod absences;
 mod bindings;
 mod commands;
 mod documents;
 mod features;
+mod knobs;
 mod layers;
 mod layout;
 mod manifests;
@@ -68,7 +70,7 @@ impl fmt::Display for Finding {
 /// A rule: returns its findings in a repository.
 type Rule = fn(&Repo) -> Vec<Finding>;
 
-const RULES: [Rule; 11] = [
+const RULES: [Rule; 12] = [
     versions::check,
     layers::check,
     modules::check,
@@ -80,6 +82,7 @@ const RULES: [Rule; 11] = [
     documents::check,
     commands::check,
     witnesses::check,
+    knobs::check,
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
