@@ -352,6 +352,14 @@ pub fn simulate_clients(
             // A commit can be settled only above the safe point. No lifetime is long enough for
             // that, because clocks jump by up to an hour.
             config.version_lifetime = None;
+            // Progress is promised only to clients that can reserve their keys.
+            for knob in [
+                kiva_kv::knobs::RESERVATIONS_SIZE_MAX.name(),
+                kiva_kv::knobs::POLLS_MAX.name(),
+                kiva_client::knobs::RESERVED_REGIONS_MAX.name(),
+            ] {
+                config.tiny_knobs.remove(&knob);
+            }
         }
         if kind == WorkloadKind::LongReads {
             config.version_lifetime = Some(long_reads::VERSION_LIFETIME);
