@@ -245,7 +245,7 @@ pub const DEAD_STRETCH_MIN: u64 = 128;
 pub const DEAD_STRETCH_DENSITY: u64 = 4;
 
 /// Steps over tombstones that cost as much as one over a version, which the reader decodes.
-pub const VERSION_STEPS: u64 = 8;
+pub const VERSION_STEPS: u64 = 16;
 
 /// Stretches whose cost is tracked. The cheapest one makes room for another.
 pub const DEAD_STRETCHES_MAX: usize = 64;

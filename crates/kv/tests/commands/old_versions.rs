@@ -104,7 +104,7 @@ fn the_head_of_a_queue_stays_as_cheap_as_at_first() {
     const BATCH: u64 = 250;
     const ROUNDS: u64 = 80;
     // With the small size the deleted keys fill many tables, and with the large one they share one.
-    for (table_bytes, tables_max) in [(16 << 10, u64::MAX), (64 << 20, 3)] {
+    for (table_bytes, tables_max) in [(16 << 10, u64::MAX), (64 << 20, 8)] {
         let (tree, _directory) = open_tree(table_bytes);
         tree.write(&versions(0..ROUNDS * BATCH + 1, WriteKind::Put, 10, 1)).unwrap();
         tree.compact().unwrap();

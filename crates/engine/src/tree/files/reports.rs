@@ -56,9 +56,9 @@ impl StretchCost {
         Self { span, entries, steps, due_at: DEAD_STEPS_MAX.get() }
     }
 
-    /// Returns the stretch for another look, once it has cost some more.
-    pub(crate) fn postponed(self) -> Self {
-        Self { due_at: self.steps + DEAD_STEPS_MAX.get(), ..self }
+    /// Returns the stretch for another look: at this many steps, or sooner, as the price may fall.
+    pub(crate) fn postponed(self, price: u64) -> Self {
+        Self { due_at: price.min(self.steps + DEAD_STEPS_MAX.get()), ..self }
     }
 
     fn is_due(&self) -> bool {
