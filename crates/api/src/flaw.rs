@@ -111,7 +111,7 @@ kiva_base::seeded_flaws! {
         TimerPassesNoWakeupOn,
         /// A transaction that locks its key again queues behind those who wait for it.
         HolderQueuesForItsKey,
-        /// Each skip of a scan ends its stretch of deleted keys, so that none is long enough to report.
+        /// Each skip ends a scan's stretch of deleted keys, so that none is long enough to report.
         SkipEndsDeletedKeys,
         /// A settle denies a commit whose record a range deletion has removed.
         SettleIgnoresJournal,

@@ -151,8 +151,8 @@ pub enum TxnReadError {
     #[error("refused: {0}")]
     Refused(KeyError),
     /// Read timestamp below the GC safe point: old versions may be missing. The scheduler's setting
-    /// `gc-life-ms` controls how long they are kept. From [`Client::settle`](crate::Client::settle):
-    /// the outcome is no longer known.
+    /// `gc-life-ms` controls how long they are kept. From
+    /// [`Client::settle`](crate::Client::settle): the outcome is no longer known.
     #[error("snapshot {as_of} is below the GC safe point, or records are gone: read a newer one")]
     TooOld {
         /// Read timestamp.

@@ -1,4 +1,4 @@
-//! Entries in the scheduler's range journal, without which no import, range deletion or salvage runs.
+//! Entries in the range journal, without which no import, range deletion or salvage runs.
 
 use std::pin::pin;
 

@@ -607,7 +607,7 @@ impl Executor {
     ) -> Result<KeyResult<TxnStatus>, Error> {
         use StatusAction::{LockNotExistDoNothing, TtlExpirePessimisticRollback};
         match self.check_primary(ctx, &command).await? {
-            // The transaction can still commit, but this client rolls back its prewritten locks too.
+            // The transaction can still commit, but this client rolls back all its locks.
             Ok(TxnStatus::RolledBack {
                 action: TtlExpirePessimisticRollback | LockNotExistDoNothing,
             }) if !ctx.client.reads_status_action => {

@@ -482,7 +482,7 @@ impl Drop for WaitHandle {
         let position = queue.waiters.iter().position(|waiter| waiter.ticket == self.ticket);
         let position = position.expect("a waiter is in its queue");
         let own = queue.waiters.remove(position);
-        // Only the first waiter is sure to learn that the key is free, by a release or by its timer.
+        // Only the first waiter is sure to learn that the key is free, by a release or a timer.
         let was_first = position == 0 && !flaw::has(TxnFlaw::TimerPassesNoWakeupOn);
         let mut next = None;
         if queue.waiters.is_empty() {

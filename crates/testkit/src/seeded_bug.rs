@@ -13,7 +13,7 @@ use crate::sim::cluster::SimConfig;
 
 /// Seeded bug that the simulator can run with.
 pub trait SeededBug: fmt::Debug + Sync {
-    /// Activates the bug in a cluster. One of transactions or of the engine stays active on this thread.
+    /// Activates the bug in a cluster. One of transactions or the engine stays on this thread.
     fn plant(&self, config: &mut SimConfig);
 }
 

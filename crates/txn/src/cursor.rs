@@ -115,8 +115,8 @@ impl<'a> Cursor<'a> {
         self.steps
     }
 
-    /// Reports the steps over keys without a value: from the key `first` up to the key `next`, or to
-    /// the end of the range. See [`Iter::report_deleted`].
+    /// Reports the steps over keys without a value: from the key `first` up to the key `next`, or
+    /// to the end of the range. See [`Iter::report_deleted`].
     pub(crate) fn report_deleted(&self, first: &[u8], next: Option<&[u8]>, steps: u64) {
         let range = &self.range;
         let keys = match self.order {

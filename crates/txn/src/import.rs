@@ -4,8 +4,8 @@
 //! not public yet, or an empty table. A repetition writes the same records again.
 //!
 //! It takes no latches. So a lock-only commit that is decided at the same time may get a
-//! [last change](Write::last_change) that skips the new version. Such a commit follows other records
-//! without data, so the caller [finds](keys_to_repair) those keys afterwards, and
+//! [last change](Write::last_change) that skips the new version. Such a commit follows other
+//! records without data, so the caller [finds](keys_to_repair) those keys afterwards, and
 //! [repairs](repair_last_changes) them under their latches.
 
 use bytes::Bytes;

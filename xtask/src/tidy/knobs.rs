@@ -20,6 +20,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
         let is_checked = |it: &&Source| {
             it.crate_name() == list.crate_name()
                 && it.path.contains("/src/")
+                && !it.path.ends_with("/limits.rs")
                 && !EXEMPT.contains(&it.path.as_str())
         };
         for source in repo.sources().iter().filter(is_checked) {

@@ -243,5 +243,6 @@ fn a_feed_in_a_group_delivers_what_it_would_alone() {
 }
 
 kiva_testkit::witnesses! {
-    TxnFlaw::FeedForgetsFailedRequest => a_feed_that_is_called_again_after_an_error_has_lost_nothing,
+    TxnFlaw::FeedForgetsFailedRequest =>
+        a_feed_that_is_called_again_after_an_error_has_lost_nothing,
 }

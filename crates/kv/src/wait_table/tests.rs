@@ -99,7 +99,7 @@ fn a_deadlock_is_rejected_with_its_cycle() {
 #[test]
 fn a_new_holder_may_cause_a_deadlock_with_a_later_waiter() {
     let waits = WaitTable::default();
-    let [fifth, third] = [wait(&waits, 5, 1, "k"), wait(&waits, 3, 1, "k")];
+    let [fifth, third] = [5, 3].map(|txn| wait(&waits, txn, 1, "k"));
     // 2 gets the lock, and requests one of 3 before the waiters have tried.
     let _second = wait(&waits, 2, 3, "c");
     assert!(!is_woken(&third));

@@ -179,7 +179,7 @@ fn a_batch_has_the_replies_and_records_of_its_requests_one_by_one() {
     let config = Config { cases: 1_000, rng_seed, failure_persistence: None, ..<_>::default() };
     let result = TestRunner::new(config).run(&cases, |(events, requests, (max_ts, watermark))| {
         let bounds = CommitBounds { max_ts, gc_watermark: watermark.unwrap_or_default() };
-        let [together, alone] = [MemoryEngine::new(), MemoryEngine::new()];
+        let [together, alone] = [(); 2].map(|()| MemoryEngine::new());
         for event in &events {
             event.apply(&together);
             event.apply(&alone);
