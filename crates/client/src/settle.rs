@@ -85,11 +85,9 @@ pub(crate) async fn settle(
         Some(journal) => (journal.safe_point, journal.changes),
         None => (core.call_scheduler(&mut retry, |it| it.safe_point()).await?, Vec::new()),
     };
-    let may_have_erased = |change: &RangeChange| {
-        // An import replaces only the records at its own timestamp.
-        (change.commit_ts.is_zero() || change.commit_ts > start_ts)
-            && consulted.iter().any(|key| change.range.contains(key.as_bytes()))
-    };
+    // Of any kind: an entry may stand for several, and then has the least of their timestamps.
+    let may_have_erased =
+        |change: &RangeChange| consulted.iter().any(|key| change.range.contains(key.as_bytes()));
     if safe_point >= start_ts {
         Err(TxnReadError::TooOld { as_of: start_ts })?
     } else if changes.iter().any(may_have_erased) && !flaw::has(TxnFlaw::SettleIgnoresJournal) {

@@ -224,12 +224,11 @@ fn a_missing_record_proves_nothing_where_a_range_change_may_have_removed_it() {
     };
     for (change, is_known) in [
         (change("a", Timestamp::ZERO, later), false),
-        (change("a", later, later), false),
+        (change("a", start_ts.prev(), later), false),
         (change("a", Timestamp::MAX, later), false),
         (RangeChange::gap(later), false),
         (change("z", Timestamp::ZERO, later), true),
         (change("a", Timestamp::ZERO, start_ts.prev()), true),
-        (change("a", start_ts.prev(), later), true),
     ] {
         world.state().journal = vec![change.clone()];
         let expected =
