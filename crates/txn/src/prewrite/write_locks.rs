@@ -139,7 +139,7 @@ impl<'a> AcceptedMutations<'a> {
                 }
             }
             _ if self.must_stay_async => {
-                let reason = "this async commit needs two phases: set max_commit_ts to allow that";
+                let reason = "this async commit needs two phases: repeat it without async commit";
                 return Ok(Outcome::refused(vec![KeyError::Abort(reason.to_owned())]));
             }
             _ => {

@@ -21,7 +21,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
 
-use crate::support::stream;
+use crate::support::{rules_of, stream};
 
 const KEYS: usize = 4;
 const TXNS: u64 = 5;
@@ -449,7 +449,7 @@ impl World {
         match step {
             Step::Prewrite { max_ts, .. } => {
                 let request = prewrite_of(step);
-                let outcome = prewrite(view, &request, *max_ts).unwrap();
+                let outcome = prewrite_with(view, &request, rules_of(&request, *max_ts)).unwrap();
                 let result = match outcome.reply {
                     Ok(reply) if reply.one_pc_commit_ts.is_zero() => StepResult::Ok,
                     Ok(reply) => StepResult::Committed(reply.one_pc_commit_ts),

@@ -213,7 +213,8 @@ impl Runner {
         }
         let first = request.mutations.first().map(|first| first.key.clone());
         request.primary = primary.or(first).unwrap_or_default();
-        let outcome = prewrite(&*self.engine.snapshot(), &request, max_ts)?;
+        let outcome =
+            prewrite_with(&*self.engine.snapshot(), &request, super::rules_of(&request, max_ts))?;
         Ok(self.apply(&outcome.batch)?
             + &match outcome.reply {
                 Ok(reply) if reply == PrewriteReply::default() => "ok".into(),
