@@ -717,7 +717,10 @@ impl SystemUnderTest for SimCluster {
             Fault::SchedulerRecovers => self.recover_scheduler(sim),
             Fault::SetLinks(link) => self.set_links(link),
             Fault::ClockJump(host, by) => self.machine(*host).clock.jump_wall(*by),
-            Fault::TimeJump(by) => self.time.jump_ahead(*by),
+            Fault::TimeJump(by) => {
+                self.time.jump_ahead(*by);
+                self.invariants.forget_destructions();
+            }
             Fault::ClockDrift(host, millionths) => self.machine(*host).clock.set_drift(*millionths),
             Fault::Disk(host, DiskFault::BitFlip) if self.tolerates_lost_disk() => {
                 self.damage_log(*host, sim);

@@ -72,8 +72,9 @@ pub(super) struct InvariantChecker {
     /// Result of a stale read at each timestamp, and the store that served it first.
     stale_reads: BTreeMap<Timestamp, (StoreId, Vec<Pair>)>,
     key_coverage: KeyCoverage,
-    /// Keys that were destroyed before the last start of a store, which compares them again.
-    destroyed_before_start: Vec<EncodedKey>,
+    /// Keys that were destroyed before the last start of a store, or jump in time. Stores compare
+    /// them again, and one that has missed the request does differ.
+    destroyed_long_ago: Vec<EncodedKey>,
     failure: Option<String>,
     /// Number of successful comparisons between two replicas.
     pub(super) comparisons: u64,
@@ -137,9 +138,14 @@ impl InvariantChecker {
         self.failure.get_or_insert(violation);
     }
 
+    /// Notes that stores may no longer remember which keys they have destroyed.
+    pub(super) fn forget_destructions(&mut self) {
+        self.destroyed_long_ago = self.destroyed_keys();
+    }
+
     /// Checks that a restarted store remembers the terms and votes it has promised.
     pub(super) fn on_start(&mut self, store: StoreId, statuses: impl Iterator<Item = PeerStatus>) {
-        self.destroyed_before_start = self.destroyed_keys();
+        self.forget_destructions();
         self.peers.retain(|(other, ..), _| *other != store);
         for status in statuses {
             let region = region_id(&status);
@@ -418,7 +424,7 @@ impl InvariantChecker {
     pub(super) fn on_compared(&mut self, store: StoreId, tally: &ConsistencyStats) {
         let Some(region) = tally.last_divergent() else { return };
         let mut versions = self.ranges.range((region, 0)..=(region, u64::MAX));
-        let destroyed = &self.destroyed_before_start;
+        let destroyed = &self.destroyed_long_ago;
         if !versions.any(|(_, range)| destroyed.iter().any(|key| range.contains(key.as_bytes()))) {
             self.fail(format!("store {store} reports that the replicas of region {region} differ"));
         }
