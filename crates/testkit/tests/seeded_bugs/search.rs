@@ -68,14 +68,9 @@ fn swarm_features(flaw: TxnFlaw) -> Option<&'static [SwarmFeature]> {
         TxnFlaw::OldestOfBatchHidesRollbacks => {
             Some(&[Atomics, Settles, OldStarts, Bursts, TimeJumps])
         }
-        TxnFlaw::TimerPassesNoWakeupOn | TxnFlaw::HolderQueuesForItsKey => {
-            Some(&[LockingGets, Puts, GoClient, RustClient])
-        }
+        TxnFlaw::TimerPassesNoWakeupOn => Some(&[LockingGets, Puts, GoClient, RustClient]),
         TxnFlaw::SettleIgnoresJournal => Some(&[Puts, Settles, RangeDeletions]),
         TxnFlaw::ImportHiddenByLockCommit => Some(&[Gets, Locks, OnePhase, Imports]),
-        TxnFlaw::CleanupEndsAsyncCommit => {
-            Some(&[Gets, Puts, AsyncCommit, GoClient, RustClient, Disconnects, Crashes])
-        }
         TxnFlaw::RollbackReplacesRecord => Some(&[
             Gets,
             Puts,
@@ -158,6 +153,14 @@ fn every_seeded_bug_of_transactions_is_found() {
         TxnFlaw::ImportNotedByCaller,
         // It needs a damaged record, which no fault makes.
         TxnFlaw::OneFailsItsBatch,
+        // It needs an acknowledged async commit whose locks all stay until they expire.
+        TxnFlaw::CleanupEndsAsyncCommit,
+        // It needs a feed that is called again after its retries have run out.
+        TxnFlaw::FeedForgetsFailedRequest,
+        // The checker accepts any deadlock.
+        TxnFlaw::HolderQueuesForItsKey,
+        // It needs the real threshold of reports, and ten thousands of keys.
+        TxnFlaw::SkipEndsDeletedKeys,
     ];
     let flaws = TxnFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
     let (rare, common): (Vec<_>, Vec<_>) = flaws.partition(|flaw| swarm_features(*flaw).is_some());
@@ -192,15 +195,21 @@ fn every_seeded_bug_of_transactions_is_found() {
     });
 }
 
-/// The rules of cost find these, on the tree and with thousands of keys.
+/// The rules of cost find these, on a tree with tiny blocks.
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_the_engine_is_found() {
     use SwarmFeature::*;
-    search(EngineFlaw::ALL, |_, seed, plant| {
-        let features = SwarmFeatures::of_seed(seed).only(&[Puts, Deletes, ManyKeys, Queues]);
+    use kiva_engine::knobs::{BLOCK_SIZE, DEAD_STRETCH_MIN, PARTITION_BLOCKS};
+    search(EngineFlaw::ALL, |flaw, seed, plant| {
+        let features = SwarmFeatures::of_seed(seed).only(match flaw {
+            EngineFlaw::DeletedKeysStayInTinyTables => &[Puts, Deletes, ManyKeys, Queues],
+            EngineFlaw::StretchCompactedAgain => &[Puts, Deletes],
+        });
         simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), |config| {
             config.use_tree(seed);
+            let tiny = [BLOCK_SIZE.name(), PARTITION_BLOCKS.name(), DEAD_STRETCH_MIN.name()];
+            config.tiny_knobs.extend(tiny);
             plant(config);
         })
     });
