@@ -1,8 +1,7 @@
-//! Search for tests that fail by chance: repeats each quick test many times on busy cores.
+//! Search for tests that fail by chance: repeats each quick test with threads on busy cores.
 //!
 //! A race shows when a thread loses its core at the wrong moment. So several copies of each test
-//! program run at once, each with more threads than there are cores. A test without threads cannot
-//! fail that way; it is repeated too, since nothing tells the two kinds apart and it is cheap.
+//! program run at once, each with more threads than there are cores.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +22,10 @@ const RUNS_DEFAULT: usize = 100;
 const FILTER: &str = "KIVA_REPEAT_ONLY";
 
 /// Longest time of a quick test when it runs alone.
-const QUICK: Duration = Duration::from_millis(150);
+const QUICK: Duration = Duration::from_millis(300);
+
+/// Size of a stack with which no thread can start. A test that passes with it has none.
+const IMPOSSIBLE_STACK: (&str, &str) = ("RUST_MIN_STACK", "1125899906842624");
 
 /// Tests that run on one thread by design, or are meant to fail.
 const SKIPPED: [&str; 2] = ["simulations::", "witnesses::"];
@@ -95,7 +97,7 @@ impl TestProgram {
         run
     }
 
-    /// Runs each test alone, for a second at most. One that fails early counts as quick.
+    /// Returns the quick tests with threads. Runs each test alone, for a second at most.
     fn quick_tests(&self, root: &Path, copies: &[usize]) -> Result<Vec<String>> {
         let listed =
             kiva_launcher::output(self.command(root, 60).args(["--list", "--format=terse"]))?;
@@ -103,7 +105,13 @@ impl TestProgram {
         let names =
             Vec::from_iter(names.filter(|name| !SKIPPED.iter().any(|it| name.contains(it))));
         let is_quick = |name: &&&str| {
-            timed(|| self.command(root, 1).args(["--exact", name]).output()).1 <= QUICK
+            let run = |environment: &[(&str, &str)]| {
+                let mut alone = self.command(root, 1);
+                alone.args(["--exact", name, "--test-threads=1"]).envs(environment.to_vec());
+                timed(|| alone.output().is_ok_and(|it| it.status.success()))
+            };
+            let (has_no_threads, elapsed) = run(&[IMPOSSIBLE_STACK, ("RUST_BACKTRACE", "0")]);
+            !has_no_threads && elapsed <= QUICK && run(&[]).1 <= QUICK
         };
         // One for each core, so that no test waits for another.
         let lanes = &copies[1..];
