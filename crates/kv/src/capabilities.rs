@@ -1,6 +1,8 @@
 //! What the client of a request can cope with. The service recognises it, and commands read only
 //! this.
 
+use kiva_txn::flaw::{self, TxnFlaw};
+
 /// Capabilities of a client. The default has none, which is safe for every client: it costs a
 /// capable one some speed, and no data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,4 +39,9 @@ impl ClientCapabilities {
         awaits_commit_ts: false,
         is_sql: false,
     };
+
+    /// Returns true if a calculated commit of the client may fall back to two phases.
+    pub(crate) fn may_fall_back(self) -> bool {
+        self.accepts_fallback || flaw::has(TxnFlaw::FallbackForEveryClient)
+    }
 }

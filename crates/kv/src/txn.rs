@@ -306,7 +306,7 @@ impl WriteCommand for Prewrite {
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
         let RegionView { snapshot, max_ts, cluster_version: version, client, .. } = *view;
-        let rules = PrewriteRules { max_ts, version, accepts_fallback: client.accepts_fallback };
+        let rules = PrewriteRules { max_ts, version, accepts_fallback: client.may_fall_back() };
         let outcome = kiva_txn::prewrite_with(snapshot, self, rules)?;
         // A late repetition succeeds because of the records of the first request, whatever its age.
         let is_written = |mutation: &Mutation| mutation.op != MutationOp::CheckNotExists;

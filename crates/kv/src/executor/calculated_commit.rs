@@ -52,7 +52,7 @@ impl Shared {
             None => self.unconfirmed_ts(&commit, largest, registration.min_commit_ts()).await,
         };
         if let Some(ts) =
-            unconfirmed.filter(|_| !commit.implies_fallback && !client.accepts_fallback)
+            unconfirmed.filter(|_| !commit.implies_fallback && !client.may_fall_back())
         {
             return Err(Blocker::Scheduler(ts));
         }

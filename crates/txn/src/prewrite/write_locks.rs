@@ -56,7 +56,6 @@ struct AcceptedMutation<'a> {
 impl<'a> AcceptedMutations<'a> {
     pub(super) fn of(request: &Prewrite, accepts_fallback: bool) -> Self {
         let is_async = matches!(request.mode, CommitMode::Async { .. });
-        let accepts_fallback = accepts_fallback || flaw::has(TxnFlaw::FallbackForEveryClient);
         Self { must_stay_async: is_async && !accepts_fallback, ..Self::default() }
     }
 

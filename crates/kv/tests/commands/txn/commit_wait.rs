@@ -17,7 +17,7 @@ use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::limits::{
     FUTURE_TS_WAIT_MAX, HORIZON_AHEAD_MAX_MS, HORIZON_SLACK_MS, TIMESTAMP_AHEAD_MS,
 };
-use kiva_kv::{CommandContext, Error, Refusal};
+use kiva_kv::{ClientCapabilities, CommandContext, Error, Refusal};
 use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{Commit, CommitMode, Get, MutationOp, Prewrite};
 
@@ -333,6 +333,7 @@ fn without_the_scheduler_a_client_that_knows_no_fallback_is_refused() {
         let Store { executor, ctx, clock, .. } = &timed.store;
         timed.oracle.is_down.store(true, Ordering::SeqCst);
         clock.advance(Duration::from_secs(60));
+        let ctx = &CommandContext { client: ClientCapabilities::default(), ..ctx.clone() };
         let put = Prewrite { min_commit_ts: Timestamp::ZERO, ..timed.put("k", mode) };
         let refused = timed.run(executor.write(ctx, put.clone()));
         assert!(matches!(refused, Err(Error::Region(RegionError::ServerIsBusy { .. }))));
