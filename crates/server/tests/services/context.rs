@@ -174,6 +174,13 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
         request.max_commit_ts = 6;
     };
     let answer = prewrite("limited", 5, limited).await;
+    assert!(answer.errors[0].abort.contains("two phases"), "an unknown client: {answer:?}");
+    let of_known_client = |request: &mut PrewriteRequest| {
+        request.use_async_commit = true;
+        request.max_commit_ts = 6;
+        request.context.as_mut().expect("it has one").asks_for_less = true;
+    };
+    let answer = prewrite("limited", 5, of_known_client).await;
     assert_eq!(answer, PrewriteResponse::default(), "in two phases, past its limit");
 
     let absent = |request: &mut PrewriteRequest| {
