@@ -55,6 +55,8 @@ struct VersionSurvey {
     deletes: BTreeSet<Timestamp>,
     /// Most rollbacks of one key. A read steps over them until garbage collection.
     rollbacks_max: usize,
+    /// Keys with more versions than a table may hold. Scans cannot skip across such a key.
+    long_histories: usize,
 }
 
 impl SimCluster {
@@ -84,8 +86,14 @@ impl SimCluster {
     /// Repeats reads of a tree until they cause no more work, and then checks their cost.
     pub(super) fn check_reads(&self, engine: &SimEngine) -> Result<(), String> {
         let Some(tree) = engine.tree() else { return Ok(()) };
+        // The tables of a small tree have a sixteenth of their full size.
+        let table_bytes_min = self.config.tree.as_ref().map_or(0, |it| it.table_bytes / 16);
         let has_versions = !self.config.hosts_scheduler && self.config.etcd.is_none();
-        let survey = if has_versions { VersionSurvey::of(&tree) } else { VersionSurvey::default() };
+        let survey = if has_versions {
+            VersionSurvey::of(&tree, table_bytes_min)
+        } else {
+            VersionSurvey::default()
+        };
         let step = survey.deletes.len().div_ceil(OLD_SNAPSHOTS).max(1);
         let old_snapshots = Vec::from_iter(survey.deletes.iter().copied().step_by(step));
         let versions = old_snapshots.into_iter().chain([Timestamp::MAX]).filter(|_| has_versions);
@@ -187,20 +195,23 @@ async fn scan_reserved_range(executor: &Executor, leader: &PeerInfo, now: Timest
 }
 
 impl VersionSurvey {
-    fn of(tree: &TreeEngine) -> Self {
+    fn of(tree: &TreeEngine, table_bytes_min: u64) -> Self {
         let mut survey = Self::default();
         let mut rollbacks = BTreeMap::new();
+        let mut sizes = BTreeMap::<_, u64>::new();
         let mut records = tree.snapshot().iter(Cf::Write, &KeyRange::ALL, Order::Forward);
         // Keys outside of all regions may be lost.
         while let Ok(Some((stored, record))) = records.next() {
             let Some((key, ts)) = codec::split_version(&stored) else { continue };
             survey.count += 1;
+            *sizes.entry(key.to_vec()).or_default() += (stored.len() + record.len()) as u64;
             if Write::version_kind(&record) == Some(VersionKind::Delete) {
                 survey.deletes.insert(ts);
             } else if Write::decode(&record).is_ok_and(|it| it.rolls_back(it.start_ts, ts)) {
                 *rollbacks.entry(key.to_vec()).or_default() += 1;
             }
         }
+        survey.long_histories = sizes.values().filter(|size| **size >= table_bytes_min).count();
         Self { rollbacks_max: rollbacks.into_values().max().unwrap_or(0), ..survey }
     }
 
@@ -211,7 +222,7 @@ impl VersionSurvey {
         let heads = block * PARTITION_BLOCKS.get() / HEADS_SHARE.get();
         let key = 3 * kiva_txn::knobs::STEPS_BEFORE_SEEK.get() + self.rollbacks_max;
         // A scan steps through the block, or the heads, at either end of what it skips.
-        (unreported + 2 * (block + heads) + 6 * key) as u64
+        (unreported + 2 * (block + heads) + (6 + self.long_histories) * key) as u64
     }
 }
 
