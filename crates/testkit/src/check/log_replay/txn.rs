@@ -29,8 +29,8 @@ pub struct ObservedTxn {
     pub duplicate: Option<(Key, Event)>,
     /// Answers to its commit, and to each settle.
     pub answers: Vec<Answer>,
-    /// Keys by which a settle has found that it is not committed.
-    pub denied_by: Vec<Key>,
+    /// Keys by which a settle has found that it is not committed, with the moment after that.
+    pub denied_by: Vec<(Key, Event)>,
     /// Moment after the first answer that it is committed.
     pub acknowledged: Option<Event>,
 }
@@ -194,7 +194,11 @@ impl Replay<'_> {
         if !self.may_be_torn(txn) {
             is_whole?;
         }
-        if let Some((key, _)) = versions.iter().find(|(key, _)| txn.denied_by.contains(key)) {
+        // A later commit is excused above, if a range deletion has removed the rollback record.
+        let is_denied = |(key, at): &&(Key, Event)| {
+            versions.iter().any(|(it, version)| *it == key && version.applied < *at)
+        };
+        if let Some((key, _)) = txn.denied_by.iter().find(is_denied) {
             return Err(format!("a settle by {} denies its commit there", key.escaped()));
         }
         let Some(commit_ts) = commit_ts else { return Ok(()) };

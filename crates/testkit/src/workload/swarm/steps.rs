@@ -45,7 +45,8 @@ impl<'a> Attempt<'a> {
         if commit_ts.is_some() {
             return self.add_answer(Answer::Committed(commit_ts));
         }
-        self.with(|txn| txn.denied_by.push(key.clone()));
+        let event = self.shared.log.event();
+        self.with(|txn| txn.denied_by.push((key.clone(), event)));
         self.add_answer(Answer::Failed);
     }
 
