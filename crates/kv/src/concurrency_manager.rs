@@ -232,7 +232,7 @@ impl ConcurrencyManager {
             leader.locks = OldestLocks::unknown();
             self.update_counted(&mut leader.memory_locks, |locks| locks.clear(range));
         }
-        self.wait_table().wake_all(region);
+        self.wait_table().on_range_destroyed(range);
     }
 
     /// Returns the in-memory locks of these keys. Must be called before the snapshot is taken.
@@ -303,7 +303,7 @@ impl ConcurrencyManager {
         });
         drop(all);
         if is_applied {
-            self.wait_table().apply(region, &Bytes::copy_from_slice(batch.as_bytes()));
+            self.wait_table().apply(&Bytes::copy_from_slice(batch.as_bytes()));
         }
         Ok(is_applied)
     }
@@ -392,7 +392,7 @@ impl RegionObserver for ConcurrencyManager {
             RegionEvent::BecameFollower { region } | RegionEvent::Destroyed { region } => {
                 let last = self.leader_regions().remove(&region);
                 self.drop_memory_locks(last);
-                self.wait_table().wake_all(region);
+                self.wait_table().on_leadership_lost(region);
             }
             // Some of the tracked locks now belong to another region, or are rolled back.
             RegionEvent::Shrunk { region, version }
@@ -405,7 +405,7 @@ impl RegionObserver for ConcurrencyManager {
                         *locks = MemoryLocks::default()
                     });
                 }
-                self.wait_table().wake_all(region);
+                self.wait_table().on_leadership_lost(region);
             }
             // The merged keys were led by another store, which may have served reads at any
             // timestamp.
@@ -425,7 +425,7 @@ impl RegionObserver for ConcurrencyManager {
                         self.update_counted(&mut leader.memory_locks, |locks| locks.apply(batch));
                     }
                 }
-                self.wait_table().apply(region, batch);
+                self.wait_table().apply(batch);
             }
         }
     }

@@ -37,7 +37,7 @@ use kiva_base::clock::with_timeout;
 use kiva_base::deadlock::ReservationWait;
 use kiva_base::error::{Deadlock, WaitFor};
 use kiva_base::{
-    Clock, EncodedKey, IgnorePoison, Key, LockInfo, Moment, RegionId, Timestamp, deadlock,
+    Clock, EncodedKey, IgnorePoison, Key, KeyRange, LockInfo, Moment, RegionId, Timestamp, deadlock,
 };
 use kiva_engine::{Cf, Op, ops_of};
 use kiva_txn::flaw::{self, TxnFlaw};
@@ -261,7 +261,7 @@ impl WaitTable {
     }
 
     /// Wakes the waiters of locks that an applied batch has released.
-    pub(crate) fn apply(&self, region: RegionId, batch: &Bytes) {
+    pub(crate) fn apply(&self, batch: &Bytes) {
         let mut state = self.state();
         if state.queues.is_empty() {
             return;
@@ -274,7 +274,9 @@ impl WaitTable {
                 Op::Put { cf: Cf::Lock, key, value } => {
                     woken.extend(state.on_lock_written(key, value))
                 }
-                Op::DeleteRange { cf: Cf::Lock, .. } => woken.extend(state.wake_region(region)),
+                Op::DeleteRange { cf: Cf::Lock, start, end } => {
+                    woken.extend(state.wake_range(start, end))
+                }
                 _ => {}
             }
         }
@@ -284,9 +286,17 @@ impl WaitTable {
         }
     }
 
-    /// Wakes all waiters of a region, whose locks have gone without a log entry, or which is no
-    /// longer led here.
-    pub(crate) fn wake_all(&self, region: RegionId) {
+    /// Wakes the waiters of an encoded range whose locks have gone without a log entry.
+    pub(crate) fn on_range_destroyed(&self, range: &KeyRange) {
+        let woken = self.state().wake_range(range.start(), range.end());
+        for waker in woken {
+            waker.wake();
+        }
+    }
+
+    /// Wakes all waiters of a region that is no longer led here. They retry and get the routing
+    /// error.
+    pub(crate) fn on_leadership_lost(&self, region: RegionId) {
         let woken = self.state().wake_region(region);
         for waker in woken {
             waker.wake();
@@ -387,6 +397,14 @@ impl State {
         let holders = &queue.holders;
         let is_next = |waiter: &&mut LockWaiter| waiter.is_shared || *holders == [waiter.txn];
         queue.waiters.front_mut().filter(is_next)?.wake()
+    }
+
+    /// Goes by keys, since a split may have moved a queue's key to another region.
+    fn wake_range(&mut self, start: &[u8], end: &[u8]) -> Vec<Waker> {
+        let is_inside = |key: &[u8]| key >= start && (end.is_empty() || key < end);
+        let queues =
+            self.queues.iter_mut().filter(|(key, it)| it.region.is_some() && is_inside(key));
+        queues.flat_map(|(_, queue)| &mut queue.waiters).filter_map(LockWaiter::wake).collect()
     }
 
     fn wake_region(&mut self, region: RegionId) -> Vec<Waker> {

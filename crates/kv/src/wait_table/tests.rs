@@ -29,7 +29,7 @@ fn wait(waits: &WaitTable, txn: u64, holder: u64, key: &'static str) -> WaitHand
 fn release(waits: &WaitTable, key: &'static str) {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Lock, Key::from(key).encode().as_bytes());
-    waits.apply(region(), &Bytes::copy_from_slice(batch.as_bytes()));
+    waits.apply(&Bytes::copy_from_slice(batch.as_bytes()));
 }
 
 fn is_woken(handle: &WaitHandle) -> bool {
@@ -63,12 +63,26 @@ fn a_released_lock_wakes_one_waiter_after_the_other() {
 }
 
 #[test]
+fn a_range_deletion_wakes_the_waiters_of_its_keys_in_whatever_region() {
+    let waits = WaitTable::default();
+    let handles = ["j", "k", "l", "m"].map(|key| wait(&waits, 2, 1, key));
+    let range = |start: &'static str, end: &'static str| {
+        KeyRange::new(Key::from(start).encode().0, Key::from(end).encode().0).expect("in order")
+    };
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Cf::Lock, &range("k", "l"));
+    waits.apply(&Bytes::copy_from_slice(batch.as_bytes()));
+    waits.on_range_destroyed(&range("m", "n"));
+    assert_eq!(handles.each_ref().map(is_woken), [false, true, false, true]);
+}
+
+#[test]
 fn all_waiters_retry_when_leadership_is_lost() {
     let waits = WaitTable::default();
     let handles = [wait(&waits, 2, 1, "k"), wait(&waits, 3, 1, "k"), wait(&waits, 4, 1, "l")];
-    waits.wake_all(RegionId::new(3).expect("not zero"));
+    waits.on_leadership_lost(RegionId::new(3).expect("not zero"));
     assert!(!handles.iter().any(is_woken));
-    waits.wake_all(region());
+    waits.on_leadership_lost(region());
     assert!(handles.iter().all(is_woken));
 }
 
