@@ -33,6 +33,10 @@ pub fn reason_to_miss(knob: KnobName) -> Option<&'static str> {
     Some(match knob.as_str() {
         "txn::SHARED_LOCKS_MAX" => "only TiDB shares locks; `locks::` of kv fills one",
         "kv::RAW_SNAPSHOT_PAGE_SIZE" | "kv::LEADER_CHECKS_AT_ONCE" => "needs `raw-snapshots`",
+        "kv::DELETE_RANGE_BYTES_MAX" => "needs raw and transactional keys that alternate",
+        "raftstore::APPLY_HEALTH_CHECK_BYTES" => {
+            "needs a backlog behind a stalled engine; the tests of `apply::queue` have one"
+        }
         _ => return None,
     })
 }
