@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -108,7 +108,9 @@ impl TestProgram {
             let run = |environment: &[(&str, &str)]| {
                 let mut alone = self.command(root, 1);
                 alone.args(["--exact", name, "--test-threads=1"]).envs(environment.to_vec());
-                timed(|| alone.output().is_ok_and(|it| it.status.success()))
+                // No pipes: the process that enforces the limit keeps them open for a second.
+                alone.stdout(Stdio::null()).stderr(Stdio::null());
+                timed(|| alone.status().is_ok_and(|status| status.success()))
             };
             let (has_no_threads, elapsed) = run(&[IMPOSSIBLE_STACK, ("RUST_BACKTRACE", "0")]);
             !has_no_threads && elapsed <= QUICK && run(&[]).1 <= QUICK
@@ -129,11 +131,13 @@ impl TestProgram {
         all.arg("--exact").args(tests).arg(format!("--test-threads={threads}"));
         // Each run has other inputs, and its file names them.
         all.env("PROPTEST_RNG_SEED", run.to_string()).env("RUST_BACKTRACE", "1");
-        let Output { status, stdout, stderr } = all.output()?;
-        if !status.success() {
-            let file = failures.join(format!("{}-{run}.log", self.label()));
-            fs::write(&file, [&stdout[..], &stderr].concat())?;
-            let text = String::from_utf8_lossy(&stdout);
+        let file = failures.join(format!("{}-{run}.log", self.label()));
+        let output = fs::File::create(&file)?;
+        let status = all.stdout(output.try_clone()?).stderr(output).status()?;
+        if status.success() {
+            fs::remove_file(&file)?;
+        } else {
+            let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
             for line in text.lines().filter(|line| line.ends_with("... FAILED")) {
                 println!("   {line}");
             }
