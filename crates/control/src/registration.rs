@@ -138,15 +138,13 @@ async fn journal_salvages(
     let view = engine.snapshot();
     // Without a journal, the upgrade that begins it records a gap.
     let has_journal = meta::load_cluster_version(&*view)?.allows(Feature::RangeJournal);
-    for (RegionRecord { region, .. }, _) in load_regions(&*view)? {
-        if !meta::is_salvaged(&*view, region.id)? {
-            continue;
-        } else if has_journal {
+    for id in meta::load_salvaged(&*view)? {
+        if has_journal && let Some(RegionRecord { region, .. }) = meta::load_region(&*view, id)? {
             let (commit_ts, begin_ts, end_ts) = Default::default();
             let deletion = RangeChange { range: keys_of(&region), commit_ts, begin_ts, end_ts };
             scheduler.record_range_change(deletion, true).await?;
         }
-        save(engine, |batch| meta::save_salvaged(region.id, false, batch))?;
+        save(engine, |batch| meta::save_salvaged(id, false, batch))?;
     }
     Ok(())
 }

@@ -220,22 +220,24 @@ pub fn load_gc_watermark(view: &dyn EngineSnapshot) -> Result<Timestamp, MetaErr
     Ok(Timestamp(u64::from_be_bytes(below)))
 }
 
-/// Returns true if a region has lost keys by a salvage that the range journal does not list yet.
-pub fn is_salvaged(view: &dyn EngineSnapshot, region: RegionId) -> Result<bool, MetaError> {
-    Ok(view.get(Cf::Local, &salvage_key(region))?.is_some())
-}
-
-/// Adds to `batch` what [`is_salvaged`] returns.
-pub fn save_salvaged(region: RegionId, is_salvaged: bool, batch: &mut WriteBatch) {
-    if is_salvaged {
-        batch.put(Cf::Local, &salvage_key(region), &[FORMAT]);
-    } else {
-        batch.delete(Cf::Local, &salvage_key(region));
+/// Loads the regions that have lost keys by a salvage that the range journal does not list yet.
+pub fn load_salvaged(view: &dyn EngineSnapshot) -> Result<Vec<RegionId>, MetaError> {
+    let mut marks = view.iter(Cf::Local, &KeyRange::prefix(SALVAGE_PREFIX), Order::Forward);
+    let mut regions = Vec::new();
+    while let Some((key, _)) = marks.next()? {
+        regions.push(decode_region_key(&key).map_err(damaged("a salvage"))?);
     }
+    Ok(regions)
 }
 
-fn salvage_key(region: RegionId) -> Vec<u8> {
-    [SALVAGE_PREFIX, &region.get().to_be_bytes()].concat()
+/// Adds to `batch` whether [`load_salvaged`] lists a region.
+pub fn save_salvaged(region: RegionId, is_salvaged: bool, batch: &mut WriteBatch) {
+    let key = region_key(SALVAGE_PREFIX, region);
+    if is_salvaged {
+        batch.put(Cf::Local, &key, &[FORMAT]);
+    } else {
+        batch.delete(Cf::Local, &key);
+    }
 }
 
 /// Adds the GC watermark to `batch`.
