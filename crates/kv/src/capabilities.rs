@@ -1,10 +1,10 @@
-//! What the client of a request can cope with. The service recognises it, and commands read only
-//! this.
+//! Capabilities of a request's client. The service recognises the client, and commands read only
+//! these.
 
 use kiva_txn::flaw::{self, TxnFlaw};
 
 /// Capabilities of a client. The default has none, which is safe for every client: it costs a
-/// capable one some speed, and no data.
+/// capable one some speed, or the fallback of an async commit, and no data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientCapabilities {
     /// It goes on with two phases when the store calculates no commit timestamp. Otherwise it would

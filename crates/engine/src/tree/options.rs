@@ -96,7 +96,7 @@ impl Options {
     }
 
     /// Returns the size of tables in a small tree, where a compaction still rewrites only a part.
-    pub(super) fn table_bytes_min(&self) -> u64 {
+    pub fn table_bytes_min(&self) -> u64 {
         self.table_bytes / 16
     }
 

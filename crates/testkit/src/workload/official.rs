@@ -28,8 +28,7 @@ use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Key, KeyError, RegionError};
 use kiva_client::rpc::{RegionInfo, SchedulerPort, Spawn};
-use kiva_kv::ClientCapabilities;
-use kiva_kv::CommandContext;
+use kiva_kv::{ClientCapabilities, CommandContext};
 
 pub(crate) use self::commit::OfficialOutcome;
 pub(crate) use self::txn::OfficialTxn;

@@ -7,9 +7,9 @@
 //! 2. A compaction into the last level. It drops tombstones and expired values, and brings each
 //!    delete together with the versions that it hides, in blocks that scans skip.
 //!
-//! Whether that can help is decided by the tree, and not by the reader. It leaves a table of the
-//! last level alone if scans skip it whole, or if such a compaction has written it. So the work
-//! ends when the writes do.
+//! The tree decides whether that can help, and not the reader. It leaves a table of the last level
+//! alone if scans skip it whole, or if such a compaction has written it. So the work ends when the
+//! writes do.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -86,8 +86,7 @@ impl SimCluster {
     /// Repeats reads of a tree until they cause no more work, and then checks their cost.
     pub(super) fn check_reads(&self, engine: &SimEngine) -> Result<(), String> {
         let Some(tree) = engine.tree() else { return Ok(()) };
-        // The tables of a small tree have a sixteenth of their full size.
-        let table_bytes_min = self.config.tree.as_ref().map_or(0, |it| it.table_bytes / 16);
+        let table_bytes_min = self.config.tree.as_ref().map_or(0, |it| it.table_bytes_min());
         let has_versions = !self.config.hosts_scheduler && self.config.etcd.is_none();
         let survey = if has_versions {
             VersionSurvey::of(&tree, table_bytes_min)
