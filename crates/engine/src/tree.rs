@@ -54,7 +54,7 @@ pub use self::files::output::RegionEnds;
 use self::files::purge;
 use self::files::{FileStore, TABLES_DIR};
 use self::format::manifest::ManifestWriter;
-pub use self::options::{Compression, Options};
+pub use self::options::{Compression, Options, ReadHook};
 use self::read::snapshot::TreeSnapshot;
 use self::read::super_version::{CurrentView, SuperVersion};
 pub use self::recovery::integrity::mirror;

@@ -54,9 +54,12 @@ pub struct Options {
     pub compaction_filter: Option<Arc<dyn CompactionFilterFactory>>,
     /// Source of crash points, errors and delays, for tests and benchmarks.
     pub io_hook: Option<IoHook>,
-    /// Source of errors of reads from tables and blob files, for tests.
-    pub read_hook: Option<Arc<dyn Fn() -> io::Result<()> + Send + Sync>>,
+    /// Source of errors and wrong bytes in reads from tables and blob files, for tests.
+    pub read_hook: Option<ReadHook>,
 }
+
+/// Called after a read with the id of the file, the offset and the bytes, which it may change.
+pub type ReadHook = Arc<dyn Fn(u64, u64, &mut [u8]) -> io::Result<()> + Send + Sync>;
 
 impl Default for Options {
     fn default() -> Self {

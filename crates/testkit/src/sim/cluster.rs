@@ -58,6 +58,7 @@ mod single_key_txn;
 mod startup;
 mod store_checks;
 mod swarm_setup;
+mod tree_disk;
 mod upgrade;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -422,6 +423,7 @@ impl SimCluster {
             SimStep::Maintenance(position) => {
                 self.damage_files(position, sim);
                 self.fail_reads(sim);
+                self.read_zeros(sim);
                 let machine = &mut self.machines[position];
                 let next = machine.next_maintenance(now);
                 let local = machine.clock.now();

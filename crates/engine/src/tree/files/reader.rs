@@ -155,9 +155,6 @@ pub(crate) fn malformed(file: &TreeFile) -> EngineError {
 fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
     let store = &file.guard.store;
     let failed = |error| read_error(&file.guard.path(), error);
-    if let Some(hook) = &store.options.read_hook {
-        hook().map_err(failed)?;
-    }
     let open = store.descriptors.get(file.id());
     let mut buffer = vec![0; len];
     // This thread serves other requests too. It reads only from the page cache, and opens no file,
@@ -177,6 +174,9 @@ fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
         }
     };
     open.read_exact_at(&mut buffer, offset).map_err(failed)?;
+    if let Some(hook) = &store.options.read_hook {
+        hook(file.id(), offset, &mut buffer).map_err(failed)?;
+    }
     Ok(buffer.into())
 }
 

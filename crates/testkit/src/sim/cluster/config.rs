@@ -66,6 +66,10 @@ pub struct SimConfig {
     pub flips_bits: bool,
     /// True if reads of these files fail for a while, on any set of stores.
     pub fails_reads: bool,
+    /// True if sectors of their files fail for good.
+    pub has_bad_sectors: bool,
+    /// True if sectors of their files read as zeros for a while, on all stores at once.
+    pub reads_zeros: bool,
     /// Engines report write pressure for some seconds after each start.
     pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
@@ -177,6 +181,8 @@ impl SimConfig {
             write_rate_min: 500,
             flips_bits: false,
             fails_reads: false,
+            has_bad_sectors: false,
+            reads_zeros: false,
             is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,
@@ -259,9 +265,14 @@ impl SimConfig {
         self.has_many_keys = true;
     }
 
-    /// Returns true if bits flip in tables and blob files.
+    /// Returns true if tables and blob files get damage that stays.
     pub(super) fn damages_files(&self) -> bool {
-        self.tree.is_some() && self.flips_bits
+        self.tree.is_some() && (self.flips_bits || self.has_bad_sectors)
+    }
+
+    /// Returns true if reads of these files can fail for any reason.
+    pub(super) fn has_file_faults(&self) -> bool {
+        self.damages_files() || self.tree.is_some() && (self.fails_reads || self.reads_zeros)
     }
 
     /// Returns true if commands may fill their memory, and the line of those that wait for it.

@@ -3,9 +3,8 @@
 //! The tree has real files, and sizes so small that a run has several levels and blob files.
 
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -15,13 +14,11 @@ use kiva_engine::stats::WriteJob;
 use kiva_engine::tree::{EngineLoad, Options, TreeEngine, TreeStep};
 use kiva_engine::{Cf, CompactionFilterFactory, Engine, EngineError, LostRange};
 
+use super::tree_disk::{FileBit, TreeDisk};
 use crate::sim::SimRng;
 
 /// Bytes of the index, filter and footer of a table, which here has only a few entries.
 const TABLE_OVERHEAD_BYTES: u64 = 160;
-
-/// Error number of a device that fails.
-const EIO: i32 = 5;
 
 /// Handle to an engine.
 #[derive(Clone)]
@@ -30,50 +27,20 @@ pub(super) enum SimEngine {
     Tree(Arc<TreeEngine>, Arc<TreeDisk>),
 }
 
-/// Options of a tree, and the faults of its disk.
-pub(super) struct TreeDisk {
-    options: Options,
-    /// Number of the next reads that fail.
-    failing_reads: AtomicU64,
-    has_failed_reads: AtomicBool,
-    /// False if no bit has flipped since all files were last found intact.
-    may_be_damaged: AtomicBool,
-}
-
-/// Bit in a file of a tree.
-pub(super) struct FileBit(PathBuf, usize);
-
-impl FileBit {
-    pub(super) fn flip(&self) {
-        let Self(path, position) = self;
-        let mut bytes = fs::read(path).expect("reads a file of the engine");
-        bytes[position / 8] ^= 1 << (position % 8);
-        fs::write(path, bytes).expect("writes a file of the engine");
-    }
-}
-
-impl TreeDisk {
-    fn read(&self) -> io::Result<()> {
-        let Some(left) = self.failing_reads.load(Relaxed).checked_sub(1) else { return Ok(()) };
-        self.failing_reads.store(left, Relaxed);
-        self.has_failed_reads.store(true, Relaxed);
-        Err(io::Error::from_raw_os_error(EIO))
-    }
-}
-
 impl SimEngine {
     /// Creates an empty engine: a tree if there are options for one.
     pub(super) fn new(tree: Option<&Options>, filter: Arc<dyn CompactionFilterFactory>) -> Self {
         match tree {
             None => Self::Memory(MemoryEngine::with_filter(filter)),
             Some(it) => {
-                Self::open_tree(None, Options { compaction_filter: Some(filter), ..it.clone() })
+                let options = Options { compaction_filter: Some(filter), ..it.clone() };
+                Self::open_tree(None, TreeDisk::new(options))
             }
         }
     }
 
     /// Opens a tree in a new directory, which may start as a copy.
-    fn open_tree(original: Option<&Path>, options: Options) -> Self {
+    fn open_tree(original: Option<&Path>, disk: Arc<TreeDisk>) -> Self {
         let directory = new_directory(original);
         let path = directory.path().to_owned();
         // The hook lives as long as any reader of the files.
@@ -81,18 +48,7 @@ impl SimEngine {
             let _kept = &directory;
             Ok(())
         };
-        let disk = Arc::new(TreeDisk {
-            options: options.clone(),
-            failing_reads: 0.into(),
-            has_failed_reads: false.into(),
-            may_be_damaged: original.is_some().into(),
-        });
-        let reader = disk.clone();
-        let hooked = Options {
-            io_hook: Some(Arc::new(hook)),
-            read_hook: Some(Arc::new(move || reader.read())),
-            ..options
-        };
+        let hooked = Options { io_hook: Some(Arc::new(hook)), ..disk.hooked_options() };
         let tree = TreeEngine::open_stepped(&path, hooked).expect("the engine opens");
         tree.upgrade_format().expect("the engine upgrades");
         Self::Tree(Arc::new(tree), disk)
@@ -119,7 +75,7 @@ impl SimEngine {
             Self::Memory(engine) => Self::Memory(engine.crash(survivors(engine.unsynced()))),
             Self::Tree(engine, disk) => {
                 engine.abort();
-                Self::open_tree(Some(engine.path()), disk.options.clone())
+                Self::open_tree(Some(engine.path()), disk.after_restart(&engine.client_files()))
             }
         }
     }
@@ -142,52 +98,52 @@ impl SimEngine {
         done.or_else(|error| if error.is_unreadable() { Ok(()) } else { Err(error) })
     }
 
-    /// Draws a bit to flip, in a file with data of clients.
-    pub(super) fn draw_bit(&self, rng: &mut SimRng) -> Option<FileBit> {
-        let Self::Tree(tree, disk) = self else { return None };
-        let path = rng.choose(&tree.client_files())?.clone();
-        let size = path.metadata().expect("finds a file of the engine").len();
-        disk.may_be_damaged.store(true, Relaxed);
-        Some(FileBit(path, rng.index(8 * size as usize)))
+    /// Returns the disk of a tree.
+    pub(super) fn disk(&self) -> Option<&TreeDisk> {
+        match self {
+            Self::Memory(_) => None,
+            Self::Tree(_, disk) => Some(disk),
+        }
+    }
+
+    /// Draws a bit in each file with data of clients.
+    pub(super) fn draw_bits(&self, rng: &mut SimRng) -> Vec<FileBit> {
+        let files = self.tree().map(|tree| tree.client_files()).unwrap_or_default();
+        files.into_iter().map(|path| FileBit::draw(path, rng)).collect()
     }
 
     /// Returns the ranges that are lost or about to be, without letting the engine know.
     pub(super) fn unreadable_ranges(&self) -> Vec<LostRange> {
         let Self::Tree(tree, disk) = self else { return Vec::new() };
-        if !disk.may_be_damaged.load(Relaxed) {
+        if !disk.may_be_damaged() {
             return Vec::new();
         }
         let directory = new_directory(Some(tree.path()));
-        let copy = TreeEngine::open_for_salvage(directory.path(), disk.options.clone())
+        let copy = TreeEngine::open_for_salvage(directory.path(), disk.hooked_options())
             .expect("the engine opens");
-        let lost = copy.verify(&mut |_| ()).expect("reads the files");
-        disk.may_be_damaged.store(!lost.is_empty() || copy.stats().damaged_files > 0, Relaxed);
+        let lost = self.inspect(|| copy.verify(&mut |_| ())).expect("reads the files");
+        disk.set_may_be_damaged(!lost.is_empty() || copy.stats().damaged_files > 0);
         lost
     }
 
-    /// Lets this many reads of files fail. Returns the number that were still to fail.
-    pub(super) fn fail_reads(&self, count: u64) -> u64 {
-        let Self::Tree(_, disk) = self else { return 0 };
-        disk.failing_reads.swap(count, Relaxed)
-    }
-
     pub(super) fn has_failed_reads(&self) -> bool {
-        matches!(self, Self::Tree(_, disk) if disk.has_failed_reads.load(Relaxed))
+        self.disk().is_some_and(TreeDisk::has_failed_reads)
     }
 
-    /// Runs a check, whose reads do not fail in this way.
+    /// Runs a check, whose reads meet only the faults that stay.
     pub(super) fn inspect<T>(&self, check: impl FnOnce() -> T) -> T {
-        let failing = self.fail_reads(0);
-        let result = check();
-        self.fail_reads(failing);
-        result
+        match self.disk() {
+            Some(disk) => disk.without_passing_faults(check),
+            None => check(),
+        }
     }
 
     /// Reads all files. Returns true if no key of these ranges is lost, or about to be.
     pub(super) fn is_whole(&self, ranges: &[(KeyRange, RegionId)]) -> bool {
-        let lost = self.tree().map(|tree| tree.verify(&mut |_| ()).expect("reads the files"));
+        let Some(tree) = self.tree() else { return true };
         let has_keys = |lost: &LostRange| ranges.iter().any(|(it, _)| it.overlaps(&lost.range));
-        !lost.iter().flatten().any(has_keys)
+        !tree.lost_ranges().iter().any(has_keys)
+            && tree.verify(&mut |_| ()).is_ok_and(|lost| !lost.iter().any(has_keys))
     }
 
     /// Checks that an idle tree ends within 1.5 times the size that a full compaction leaves.

@@ -1,8 +1,8 @@
-//! Flipped bits and failed reads in the files of the engines.
+//! Flipped bits, bad sectors, and failed and wrong reads in the files of the engines.
 //!
-//! Any store may be damaged at any time, but a flip is taken back if another store has lost the
-//! same keys, or if their other voters are leaving already. So each key keeps a good copy, unless a
-//! later step of Kiva takes it.
+//! Any store may be damaged at any time, but damage that stays is taken back if another store has
+//! lost the same keys, or if their other voters are leaving already. So each key keeps a good copy,
+//! unless a later step of Kiva takes it. Faults that pass may hit all copies at once.
 
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
 use kiva_engine::Cf;
@@ -11,6 +11,7 @@ use kiva_raftstore::repair::widen;
 
 use super::SimCluster;
 use super::machine::Machine;
+use super::tree_disk::FileDamage;
 use crate::sim::SimContext;
 
 /// Data of one store.
@@ -42,13 +43,22 @@ impl StoredCopy {
 }
 
 impl SimCluster {
-    /// Flips a bit in a table or blob file of a store, every other time.
+    /// Damages a table or blob file of a store, every other time.
     pub(super) fn damage_files(&mut self, position: usize, sim: &SimContext) {
         if !self.config.damages_files() || self.have_faults_ended || self.rng.index(2) == 0 {
             return;
         }
-        let Some(bit) = self.machines[position].dir.engine.draw_bit(&mut self.rng) else { return };
-        bit.flip();
+        let engine = self.machines[position].dir.engine.clone();
+        let bits = engine.draw_bits(&mut self.rng);
+        let (Some(disk), Some(bit)) = (engine.disk(), self.rng.choose(&bits)) else { return };
+        let is_sector =
+            self.config.has_bad_sectors && (!self.config.flips_bits || self.rng.index(2) == 0);
+        let (damage, event, counted) = if is_sector {
+            (FileDamage::BadSector, "a sector goes bad", "bad sectors")
+        } else {
+            (FileDamage::FlippedBit, "a bit flips", "damaged files")
+        };
+        disk.damage(bit, damage);
         let mut others = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
         let has_copies = without_copy(&others).is_none();
         let own = others.remove(position);
@@ -61,14 +71,10 @@ impl SimCluster {
                 || region.peers.iter().any(|peer| self.stays_source((region, state), peer, &others))
         });
         if !has_copies || !has_sources || own.lost.iter().any(is_lost_twice) {
-            return bit.flip();
+            return disk.undo(bit, damage);
         }
-        self.trace(
-            sim,
-            self.machines[position].host,
-            format_args!("a bit flips in a file of the engine"),
-        );
-        self.count("damaged files", 1);
+        self.trace(sim, self.machines[position].host, format_args!("{event} in the engine"));
+        self.count(counted, 1);
         let damaged = others.iter().chain([&own]).filter(|it| !it.lost.is_empty()).count();
         self.count("times with three damaged stores", u64::from(damaged >= 3));
     }
@@ -101,17 +107,36 @@ impl SimCluster {
             _ => return,
         };
         for machine in &self.machines {
-            if self.rng.index(3) > 0 {
-                machine.dir.engine.fail_reads(count);
+            if let Some(disk) = machine.dir.engine.disk().filter(|_| self.rng.index(3) > 0) {
+                disk.fail_reads(count);
                 self.trace(sim, machine.host, format_args!("the next {count} reads fail"));
             }
         }
         self.count("periods of read errors", u64::from(count > 0));
     }
 
+    /// Lets a sector of each file of all stores read as zeros, as shared storage may, or ends that.
+    pub(super) fn read_zeros(&mut self, sim: &SimContext) {
+        if !self.config.reads_zeros || self.config.tree.is_none() || self.have_faults_ended {
+            return;
+        }
+        let begins = match self.rng.index(8) {
+            0 => true,
+            1 | 2 => false,
+            _ => return,
+        };
+        for machine in &self.machines {
+            let engine = &machine.dir.engine;
+            let bits = if begins { engine.draw_bits(&mut self.rng) } else { Vec::new() };
+            engine.disk().inspect(|disk| disk.read_zeros_at(&bits));
+            self.trace(sim, machine.host, format_args!("{} sectors read as zeros", bits.len()));
+        }
+        self.count("periods of wrong reads", u64::from(begins));
+    }
+
     /// Checks that every key can still be read on some store.
     pub(super) fn check_good_copies(&mut self) {
-        if !self.config.damages_files() {
+        if !self.config.has_file_faults() {
             return;
         }
         let copies = Vec::from_iter(self.machines.iter().map(StoredCopy::of));

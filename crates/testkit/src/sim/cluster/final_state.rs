@@ -62,7 +62,7 @@ impl SimCluster {
         };
         self.placement.records().all(is_applied_everywhere)
             && sim.executor.count_of(|host| !host.is_client()) == members + others
-            && (!self.config.damages_files() || self.machines.iter().all(is_whole))
+            && (!self.config.has_file_faults() || self.machines.iter().all(is_whole))
     }
 
     /// Checks that every store has exactly the regions that the scheduler expects, with the same

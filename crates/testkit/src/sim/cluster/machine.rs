@@ -230,7 +230,7 @@ impl Machine {
 
     /// Cancels injected crashes.
     pub(super) fn clear_faults(&mut self) {
-        self.dir.engine.fail_reads(0);
+        self.dir.engine.disk().inspect(|disk| disk.end_passing_faults());
         self.planned_crash = None;
         self.restart_at = None;
         self.dir.log_disk.crash_after(u64::from(u32::MAX));

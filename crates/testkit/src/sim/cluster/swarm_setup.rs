@@ -31,7 +31,7 @@ pub fn simulate_swarm(
         // A test may also switch on damage, or take memory away, through `adjust`.
         if !config.damages_files()
             && !config.is_short_of_memory()
-            && features.faults().all(|it| matches!(it, DamagedFiles | ReadErrors) && !has_files)
+            && features.faults().all(|it| it >= DamagedFiles && !has_files)
         {
             workload.expect_no_overload();
             // The simulator's own limit would turn a short backlog of a tiny tree into one.
@@ -72,7 +72,9 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         DiskFaults => &["slow disks", "stalled disks", "failed syncs", "full disks"],
         SlowThreads => &["stalled tasks", "delayed requests"],
         DamagedFiles => &["damaged files"],
+        BadSectors => &["bad sectors"],
         ReadErrors => &["periods of read errors"],
+        WrongReads => &["periods of wrong reads"],
         _ => &[],
     };
     events.iter().any(|event| run.faults.contains_key(event))
@@ -135,7 +137,9 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.task_stalls = with(SlowThreads, 2);
     config.has_maintenance = features.has(Maintenance);
     config.flips_bits = features.has(DamagedFiles);
+    config.has_bad_sectors = features.has(BadSectors);
     config.fails_reads = features.has(ReadErrors);
+    config.reads_zeros = features.has(WrongReads);
     config.has_slow_tasks = features.has(SlowThreads);
     config.recent_commits_size_max = [1_000, 1 << 20, 1 << 20][rng.index(3)];
     if features.has(ManyKeys) {

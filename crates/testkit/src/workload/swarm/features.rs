@@ -131,8 +131,12 @@ pub enum SwarmFeature {
     SlowThreads,
     /// Flipped bits in the files of all stores, on the tree.
     DamagedFiles,
+    /// Sectors of these files whose reads fail for good.
+    BadSectors,
     /// Reads of these files that fail for a while, on any set of stores.
     ReadErrors,
+    /// Sectors of these files that read as zeros for a while, on all stores at once.
+    WrongReads,
 }
 
 /// Features of one run.
