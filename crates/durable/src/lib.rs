@@ -2,12 +2,18 @@
 //!
 //! A sync of a file covers only its contents. Its name is part of its folder, which needs a sync of
 //! its own, and so does the name of each new folder above it.
+//!
+//! Only a [read from the device](DeviceFile) shows what a file would hold after such a failure.
+
+mod device;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind::{AlreadyExists, InvalidInput, PermissionDenied, Unsupported};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+pub use crate::device::DeviceFile;
 
 /// Users who may use a new file or folder.
 #[derive(Clone, Copy)]

@@ -6,12 +6,16 @@ use std::cell::Cell;
 use kiva_base::flaw::SeededFlaws;
 
 kiva_base::seeded_flaws! {
-    /// Bug in the work that keeps scans cheap.
+    /// Bug in the work that keeps scans cheap, or in that on unreadable files.
     pub enum EngineFlaw {
         /// Each compaction that scans trigger leaves a tiny table, and their skips end with it.
         DeletedKeysStayInTinyTables,
         /// Scans have their stretch rewritten, although that cannot make them any cheaper.
         StretchCompactedAgain,
+        /// Every error of the device is taken for one that passes, so nobody repairs its keys.
+        BadSectorIgnored,
+        /// Keys that could not be read once are never tried again.
+        UnreadableForGood,
     }
 }
 

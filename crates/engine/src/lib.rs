@@ -102,8 +102,8 @@ pub trait Engine: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the ranges that cannot be read because of damaged files, in order. If there are very
-    /// many, single readable keys between them are included. Costs next to nothing.
+    /// Returns the ranges that cannot be read at present, in order. If there are very many, single
+    /// readable keys between them are included. Costs next to nothing.
     fn lost_ranges(&self) -> Vec<LostRange> {
         Vec::new()
     }
@@ -164,7 +164,7 @@ pub trait EngineSnapshot: Send + Sync {
         self.iter(cf, range, Order::Forward)
     }
 
-    /// Iterates forward without reading that cache either, which would hide damage.
+    /// Iterates forward from the device: that cache and the page cache would hide damage.
     fn iter_from_files(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
         self.iter_uncached(cf, range)
     }

@@ -266,6 +266,12 @@ pub const SCRUB_STEP_BYTES_MIN: u64 = 1024 * 1024;
 /// Most bytes that the scrub reads in one [`MAINTENANCE_INTERVAL`].
 pub const SCRUB_STEP_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
+/// Files that one check of the device keeps open. A scan of separated values may meet hundreds.
+pub const DEVICE_FILES_MAX: usize = 32;
+
+/// Longest time between two checks of the manifest, which is small and has no other copy.
+pub const MANIFEST_SCRUB_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Lost ranges that one table may cause. More are joined with the keys between them.
 pub const LOST_RANGES_PER_TABLE_MAX: usize = 1_024;
 
@@ -276,5 +282,6 @@ pub const LOST_SPANS_MAX: usize = 65_536;
 /// Such parts that are reported one by one, which stores ask for in each tick. More are joined.
 pub const LOST_RANGES_EXACT_MAX: usize = 1_024;
 
-/// Delay before a repair is retried that has failed, or met a running compaction.
+/// Delay before lost ranges are read again, and before a repair is retried that has failed, or met
+/// a running compaction.
 pub const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(200);

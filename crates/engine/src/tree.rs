@@ -82,10 +82,12 @@ pub struct TreeEngine {
 }
 
 /// State shared by the handle and its threads. Locks are taken in the order of the fields; readers
-/// and writers need none of the first four, which are held while the disk works.
+/// and writers need none of the first five, which are held while the disk works.
 pub(crate) struct Shared {
     /// Held while runs are added, which keeps them in order.
     flush_lock: Mutex<()>,
+    /// Held while damaged files are searched, retried and replaced.
+    repair_lock: Mutex<()>,
     /// Held for reading by compactions, and for writing to keep them out.
     compaction_lock: RwLock<()>,
     versions: Mutex<VersionSet>,
@@ -131,9 +133,6 @@ impl TreeEngine {
         let (found, directory_lock) = integrity::check(&path, tolerance)?;
         let store =
             FileStore::new(path.join(integrity::TREE_DIR), options, directory_lock, is_stepped);
-        if tolerance == Tolerance::Anything {
-            store.reports.begin_salvage();
-        }
         let (version, number, marked) = match found {
             Some(found) => {
                 let mut version = found.tables.open(&store)?;
@@ -142,6 +141,9 @@ impl TreeEngine {
                 }
                 for error in &found.damage {
                     store.reports.on_error(error);
+                }
+                for file in version.unreadable.files() {
+                    store.reports.check_again(*file);
                 }
                 recovery::remove_unlisted(&store, &version, &found.manifest.path)?;
                 (version, found.manifest.number, Some(found.format))
@@ -196,6 +198,7 @@ impl Shared {
         Self {
             flush_lock: Mutex::default(),
             compaction_lock: RwLock::default(),
+            repair_lock: Mutex::default(),
             versions: versions.into(),
             manifest: ManifestWriter::new(store.clone(), manifest).into(),
             writers: write::WritePipeline::new(active, seqno),
@@ -407,7 +410,8 @@ impl Engine for TreeEngine {
     }
 
     fn accept_loss(&self, lost: &[LostRange]) -> Result<()> {
-        self.shared.accept_loss(lost.iter().map(|it| KeySpan::of(it.cf, &it.range)))
+        self.shared
+            .accept_loss(&Vec::from_iter(lost.iter().map(|it| KeySpan::of(it.cf, &it.range))))
     }
 
     fn upgrade_format_for(&self, version: ClusterVersion) -> Result<()> {

@@ -65,7 +65,8 @@ struct State {
 
 impl State {
     fn has_l0_runs(&self, runs: usize) -> bool {
-        let extra = if self.is_out_of_space { L0_RUNS_MAX - L0_RUNS_STOP } else { 0 };
+        let is_blocked = self.is_out_of_space || self.backlog.has_pinned_tables;
+        let extra = if is_blocked { L0_RUNS_MAX - L0_RUNS_STOP } else { 0 };
         self.stats.l0_runs >= runs + extra
     }
 }
@@ -321,7 +322,7 @@ mod tests {
             (4, 1.0, 0.2, 200, 0.0),
         ] {
             let background = Background::new(100);
-            let backlog = CompactionBacklog { debt_bytes: 0, pressure, urgency };
+            let backlog = CompactionBacklog { pressure, urgency, ..Default::default() };
             background.on_version(EngineStats::default(), backlog, 0);
             background.on_sealed(sealed_bytes);
             for _ in 0..running {

@@ -82,6 +82,7 @@ impl Compaction {
                 relocated.extend(blobs.iter().rev().skip(kept).map(|it| it.1));
             }
         }
+        relocated.retain(|file| !version.unreadable.has_file(*file));
         let version = version.clone();
         let span = span_of(&inputs);
         let unreadable = Vec::new();
@@ -130,6 +131,16 @@ impl Compaction {
             CompactionKind::Move => 0,
             _ if self.relocated.is_empty() => self.totals().bytes,
             _ => self.totals().bytes + self.relocated_bytes(),
+        }
+    }
+
+    /// Returns true if it would have to read a table that is [pinned](TreeVersion::is_pinned).
+    pub(crate) fn meets_damage(&self) -> bool {
+        match self.kind {
+            _ if self.version.unreadable.is_empty() => false,
+            CompactionKind::Move => false,
+            CompactionKind::Merge => self.tables().any(|table| self.version.is_pinned(table)),
+            CompactionKind::Rewrite => self.version.is_pinned_in(&self.span),
         }
     }
 
@@ -199,7 +210,7 @@ impl Shared {
         let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
         let mut versions = self.versions.lock().ignore_poison();
         let Some(job) = pick(&versions.current) else { return Ok(CompactionOutcome::Done) };
-        if !versions.is_free(&job) {
+        if !versions.is_free(&job) || job.meets_damage() {
             return Ok(CompactionOutcome::Blocked);
         } else if !CompactionPicker::new(&versions, &self.store.options, space).fits(&job) {
             return Ok(CompactionOutcome::OutOfSpace);
@@ -221,15 +232,27 @@ impl Shared {
         self.run_compaction(job).map(|()| true)
     }
 
-    /// Merges each family into its last level, and copies all separated values.
+    /// Merges each family into its last level, and copies all separated values. Leaves out the
+    /// spans of tables with unreadable entries.
     pub(crate) fn compact_all(&self) -> Result<()> {
         let _exclusive = self.stop_compactions();
         for family in 0..crate::Cf::ALL.len() {
-            let mut versions = self.versions.lock().ignore_poison();
-            let runs = versions.current.families[family].0.clone();
-            if !runs.is_empty() {
-                let mut job = Compaction::merge(&versions.current, runs, 0);
-                job.relocated = job.tables().flat_map(|it| &it.blobs).map(|it| it.0.id()).collect();
+            let version = self.views.current().version.clone();
+            let runs = &version.families[family].0;
+            let parts = (!runs.is_empty()).then(|| version.unpinned_parts(&span_of(runs)));
+            drop(version);
+            for part in parts.unwrap_or_default() {
+                let mut versions = self.versions.lock().ignore_poison();
+                let version = &versions.current;
+                let runs = &version.families[family].0;
+                let job = if version.unreadable.is_empty() && !runs.is_empty() {
+                    Some(Compaction::merge(version, runs.clone(), 0))
+                } else {
+                    Compaction::slice(version, &part, u64::MAX)
+                };
+                let Some(mut job) = job else { continue };
+                let blobs = job.tables().flat_map(|it| &it.blobs).map(|it| it.0.id());
+                job.relocated = blobs.filter(|id| !version.unreadable.has_file(*id)).collect();
                 let job = versions.start(job);
                 drop(versions);
                 self.run_compaction(job)?;

@@ -12,10 +12,12 @@ pub(super) fn is_out_of_space(error: &EngineError) -> bool {
     matches!(error, EngineError::Io { source, .. } if kiva_base::is_out_of_space(source))
 }
 
-/// Returns true if the device could not deliver the data, as for a bad sector.
-pub(super) fn is_device_error(error: &EngineError) -> bool {
-    matches!(error, EngineError::Io { action: "read", source, .. }
-        if source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
+/// Returns the id of the table or blob file that an error could not read.
+pub(super) fn unreadable_file(error: &EngineError) -> Option<u64> {
+    let (EngineError::Damaged { path, .. } | EngineError::Io { path, .. }) = error else {
+        return None;
+    };
+    path.file_name()?.to_str()?.parse().ok().filter(|_| error.is_unreadable())
 }
 
 pub(super) fn damaged(path: &Path, reason: &str) -> EngineError {

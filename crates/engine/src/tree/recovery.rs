@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 use self::integrity::{check_whole, names};
 use super::Options;
-use super::error::{Result, damaged, io_error, is_device_error, read_error};
+use super::error::{Result, damaged, io_error, read_error};
 use super::files::{FileFormat, FileGuard, FileStore, TABLES_DIR, TreeFile};
 use super::format::legacy::LegacyTable;
 use super::format::legacy::manifest::{self as legacy, ManifestTable};
@@ -36,7 +36,7 @@ pub(super) enum CheckedTables {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tolerance {
     Nothing,
-    /// Wrong content. A missing or short file is rather a bad copy, which can be repeated.
+    /// Files that cannot be read, but for legacy tables, which have to be opened.
     Content,
     Anything,
 }
@@ -65,7 +65,7 @@ impl CheckedTables {
         let content = edits::replay(&manifest.bytes)
             .ok_or_else(|| damaged(&manifest.path, "its list of tables cannot be read"))?;
         let mut tolerate = |checked: Result<()>, needed: Tolerance| match checked {
-            Err(error) if (error.is_damage() || is_device_error(&error)) && tolerance >= needed => {
+            Err(error) if error.is_unreadable() && tolerance >= needed => {
                 found.push(error);
                 Ok(())
             }
@@ -75,10 +75,12 @@ impl CheckedTables {
         // Ids ascend, so the budget goes to the newest files.
         for (id, file) in content.files.iter().rev() {
             let path = path_of(*id);
-            if let wrong @ Err(_) = check_size(&path, file.size) {
-                tolerate(wrong, Tolerance::Anything)?;
-            } else if file.format == FileFormat::Legacy {
-                tolerate(legacy::check_table(&path, file.checksum), Tolerance::Anything)?;
+            let size = check_size(&path, file.size);
+            if file.format == FileFormat::Legacy {
+                let checked = size.and_then(|()| legacy::check_table(&path, file.checksum));
+                tolerate(checked, Tolerance::Anything)?;
+            } else if size.is_err() {
+                tolerate(size, Tolerance::Content)?;
             } else if !TABLE_BYTES_FULL_CHECK.is_exceeded(file.size)
                 && !STARTUP_CHECK_BYTES.crossed_if(file.size > budget)
             {
@@ -117,6 +119,7 @@ impl CheckedTables {
         }
         let mut version = TreeVersion::new(TreeFormat::Separated);
         version.lost = content.lost.into_iter().collect();
+        version.unreadable = content.unreadable.into_iter().collect();
         for ((height, _), listed) in content.tables {
             let blobs: Vec<_> =
                 listed.blobs.iter().map(|(id, bytes)| (files[id].clone(), *bytes)).collect();
@@ -146,6 +149,9 @@ pub(super) fn remove_unlisted(
 ) -> Result<()> {
     let files = version.tables().flat_map(|(_, table)| table.files());
     let listed = BTreeSet::from_iter(files.map(|(file, _)| file.id()));
+    // A missing file may come back, and keeps its id.
+    let named = listed.iter().chain(version.lost.files());
+    store.next_id.fetch_max(named.max().map_or(0, |id| id.saturating_add(1)), Ordering::Relaxed);
     let mut unused = Vec::new();
     for id in names(&store.directory.join(TABLES_DIR))?.iter().flat_map(|it| it.parse::<u64>()) {
         store.next_id.fetch_max(id.saturating_add(1), Ordering::Relaxed);

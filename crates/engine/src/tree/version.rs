@@ -52,6 +52,11 @@ pub(crate) struct Levels(pub(super) Vec<(Height, Arc<SortedRun>)>);
 pub(crate) struct TreeVersion {
     pub(crate) format: TreeFormat,
     pub(crate) families: [Levels; Cf::ALL.len()],
+    /// Keys whose entries cannot be read at present. Their tables stay, and compactions avoid them.
+    /// No answer depends on these spans: a read finds out for itself.
+    pub(crate) unreadable: LostSpans,
+    /// Keys whose entries were dropped, by a salvage of other keys or by an earlier release. Their
+    /// reads fail.
     pub(crate) lost: LostSpans,
 }
 
@@ -97,7 +102,35 @@ impl Levels {
 
 impl TreeVersion {
     pub(crate) fn new(format: TreeFormat) -> Self {
-        Self { format, families: Default::default(), lost: LostSpans::default() }
+        let (families, unreadable, lost) = Default::default();
+        Self { format, families, unreadable, lost }
+    }
+
+    /// Returns true if some keys of a span are unreadable or lost.
+    pub(crate) fn has_damage_in(&self, span: &KeySpan) -> bool {
+        [&self.unreadable, &self.lost].iter().any(|it| !it.overlapping(span).is_empty())
+    }
+
+    /// Returns true if a table has unreadable entries, so that no compaction can replace it.
+    pub(crate) fn is_pinned(&self, table: &Sstable) -> bool {
+        let unreadable = &self.unreadable;
+        unreadable.has_file(table.file.id())
+            || !unreadable.overlapping(&table.span).is_empty()
+                && table.blobs.iter().any(|(file, _)| unreadable.has_file(file.id()))
+    }
+
+    /// Returns the parts of a span within one family that have no such table at any height.
+    pub(crate) fn unpinned_parts(&self, span: &KeySpan) -> Vec<KeySpan> {
+        let runs = self.levels_of(&span.start).runs().filter(|_| !self.unreadable.is_empty());
+        let pinned = runs.flat_map(|run| run.overlapping(span)).filter(|it| self.is_pinned(it));
+        pinned.fold(vec![span.clone()], |parts, table| {
+            parts.iter().flat_map(|it| it.without(std::slice::from_ref(&table.span))).collect()
+        })
+    }
+
+    /// Returns true if a span has such a table.
+    pub(crate) fn is_pinned_in(&self, span: &KeySpan) -> bool {
+        !self.unreadable.is_empty() && self.unpinned_parts(span) != [span.clone()]
     }
 
     /// Returns the position in [`Self::families`] of the levels with a stored key.
@@ -185,26 +218,39 @@ impl VersionBuilder {
 
     /// Makes reads of some spans fail.
     pub(crate) fn add_lost(&mut self, new: &LostSpans) {
-        self.set_lost(self.version.lost.union(new));
+        let lost = self.version.lost.union(new);
+        self.edit.changes_lost |= lost != self.version.lost;
+        self.version.lost = lost;
+    }
+
+    pub(crate) fn set_unreadable(&mut self, unreadable: LostSpans) {
+        self.edit.changes_lost |= unreadable != self.version.unreadable;
+        self.version.unreadable = unreadable;
     }
 
     /// Makes a span readable, because its data has been deleted, or its loss accepted.
     pub(crate) fn forget_lost(&mut self, span: &KeySpan) {
-        if !self.version.lost.overlapping(span).is_empty() {
-            self.set_lost(self.version.lost.without(std::slice::from_ref(span)));
-        }
+        self.shrink_lost(|lost| {
+            let overlaps = !lost.overlapping(span).is_empty();
+            overlaps.then(|| lost.without(std::slice::from_ref(span)))
+        });
     }
 
     /// Makes the keys of a run readable that is newer than all tables.
     fn forget_lost_keys(&mut self, run: &[Arc<Sstable>]) {
-        let lost = &self.version.lost;
-        if run.iter().any(|table| !lost.overlapping(&table.span).is_empty()) {
-            self.set_lost(lost.without_keys_of(&[Arc::new(run.iter().cloned().collect())]));
-        }
+        self.shrink_lost(|lost| {
+            let overlaps = run.iter().any(|table| !lost.overlapping(&table.span).is_empty());
+            overlaps.then(|| lost.without_keys_of(&[Arc::new(run.iter().cloned().collect())]))
+        });
     }
 
-    fn set_lost(&mut self, lost: LostSpans) {
-        self.edit.changes_lost |= lost != self.version.lost;
-        self.version.lost = lost;
+    /// Replaces the spans of either kind for which there is a result.
+    fn shrink_lost(&mut self, shrink: impl Fn(&LostSpans) -> Option<LostSpans>) {
+        for spans in [&mut self.version.unreadable, &mut self.version.lost] {
+            if let Some(rest) = shrink(spans).filter(|rest| rest != spans) {
+                *spans = rest;
+                self.edit.changes_lost = true;
+            }
+        }
     }
 }

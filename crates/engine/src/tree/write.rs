@@ -232,20 +232,18 @@ impl Shared {
         let can_excise = version.format != TreeFormat::Legacy;
         let span = KeySpan::of(cf, range);
         let weight_max = if can_excise { self.store.options.table_bytes_min() } else { u64::MAX };
-        match self.list_keys(cf, range, weight_max) {
-            Ok(Some(mut keys)) => deletes.listed.append(&mut keys),
-            Ok(None) => {
-                let is_lost = !version.lost.overlapping(&span).is_empty();
-                let size = approximate(version.levels_of(&span.start), &span);
-                let bytes = if is_lost { self.store.options.memtable_bytes } else { size.bytes };
-                deletes.spans.push((span, bytes));
+        let is_damaged = can_excise && version.has_damage_in(&span);
+        let bytes = match (!is_damaged).then(|| self.list_keys(cf, range, weight_max)) {
+            Some(Ok(Some(mut keys))) => {
+                deletes.listed.append(&mut keys);
+                return Ok(());
             }
+            Some(Ok(None)) => approximate(version.levels_of(&span.start), &span).bytes,
+            Some(Err(error)) if !error.is_unreadable() || !can_excise => return Err(error),
             // Deleting a range is the way to get rid of its damage. That is worth a flush.
-            Err(error) if error.is_unreadable() && can_excise => {
-                deletes.spans.push((span, self.store.options.memtable_bytes));
-            }
-            Err(error) => return Err(error),
-        }
+            Some(Err(_)) | None => self.store.options.memtable_bytes,
+        };
+        deletes.spans.push((span, bytes));
         Ok(())
     }
 

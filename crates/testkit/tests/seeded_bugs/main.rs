@@ -6,3 +6,4 @@ mod narrowed;
 mod placement;
 mod search;
 mod seeds;
+mod unreadable;

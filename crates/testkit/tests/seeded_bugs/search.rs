@@ -195,7 +195,7 @@ fn every_seeded_bug_of_transactions_is_found() {
     });
 }
 
-/// The rules of cost find these, on a tree with tiny blocks.
+/// The rules of cost and the final state show these, on a tree with tiny blocks.
 #[test]
 #[ignore = "needs an optimised build"]
 fn every_seeded_bug_of_the_engine_is_found() {
@@ -205,6 +205,8 @@ fn every_seeded_bug_of_the_engine_is_found() {
         let features = SwarmFeatures::of_seed(seed).only(match flaw {
             EngineFlaw::DeletedKeysStayInTinyTables => &[Puts, Deletes, ManyKeys, Queues],
             EngineFlaw::StretchCompactedAgain => &[Puts, Deletes],
+            EngineFlaw::BadSectorIgnored => &[Puts, BadSectors],
+            EngineFlaw::UnreadableForGood => &[Puts, WrongReads],
         });
         simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), |config| {
             config.use_tree(seed);

@@ -68,10 +68,9 @@ impl Shared {
     }
 
     fn repair_and_compact(&self) -> Result<CompactionOutcome> {
-        if self.quarantines_damage() {
-            self.repair_files()?;
-        }
-        self.compact_stretches()
+        let is_repaired = !self.quarantines_damage() || self.repair_files()?;
+        let outcome = self.compact_stretches()?;
+        Ok(if is_repaired { outcome } else { CompactionOutcome::Blocked })
     }
 
     fn on_maintenance_error(&self, error: EngineError) -> Result<CompactionOutcome> {

@@ -56,9 +56,11 @@ impl TreeEngine {
             if shared.background.generation() == generation {
                 self.step(TreeStep::Maintain(EngineLoad::Idle, Duration::ZERO))?;
             }
-            let is_repairing =
-                shared.quarantines_damage() && !shared.store.reports.damaged_files().is_empty();
-            if shared.background.generation() == generation && !is_repairing {
+            if shared.background.generation() == generation {
+                // That work may have met damage.
+                self.step(TreeStep::ServeReports)?;
+            }
+            if shared.background.generation() == generation {
                 return shared.check_poison();
             }
         }
@@ -107,10 +109,11 @@ impl Shared {
     pub(crate) fn wait_for_l0(&self, runs: usize) -> Result<()> {
         while self.store.is_stepped && self.views.current().version.l0_runs() >= runs {
             self.step(TreeStep::StartCompaction)?;
-            assert!(
-                self.versions.lock().ignore_poison().running().len() > 0,
-                "nothing would end the write stall"
-            );
+            if self.versions.lock().ignore_poison().running().len() == 0 {
+                let is_damaged = !self.views.current().version.unreadable.is_empty();
+                assert!(is_damaged, "nothing would end the write stall");
+                return Ok(());
+            }
             self.step(TreeStep::FinishCompaction(0))?;
             if self.quarantines_damage() {
                 self.repair_files()?;

@@ -154,5 +154,6 @@ fn pick<'a>(
         Some(Candidate { remedy, height, table, freed_bytes, inputs })
     });
     let due = expired.chain(hiding).filter(|it| it.freed_bytes > 0 && (is_due || it.is_cheap()));
+    let due = due.filter(|it| !version.is_pinned_in(&it.table.span));
     due.max_by(|one, other| one.gain().total_cmp(&other.gain()))
 }

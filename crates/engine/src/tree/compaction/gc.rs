@@ -22,6 +22,7 @@ impl CompactionPicker<'_> {
         // Files below the allowed share are not the cause of an excess, and have more to copy.
         let share_min = if is_due { share_max } else { GARBAGE_SHARE_CHEAP };
         let files = usage.most_garbage().take_while(|it| it.garbage_share() >= share_min);
+        let files = files.filter(|it| !self.versions.current.unreadable.has_file(it.file.id()));
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         let mut live_bytes = 0;

@@ -36,7 +36,9 @@ impl Shared {
         due.sort_by_key(|(_, table)| Reverse(table.totals.tombstones));
         // A running compaction is about to replace its tables.
         let as_job = |(height, table)| Compaction::rewrite(&version, height, table);
-        let is_free = |job: &Compaction| self.versions.lock().ignore_poison().is_free(job);
+        let is_free = |job: &Compaction| {
+            !job.meets_damage() && self.versions.lock().ignore_poison().is_free(job)
+        };
         let Some(job) = due.into_iter().map(as_job).find(is_free) else { return Ok(false) };
         let height = job.output;
         let table = job.tables().next().expect("a rewrite has a table");

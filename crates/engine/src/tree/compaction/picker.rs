@@ -36,6 +36,8 @@ pub(crate) struct CompactionBacklog {
     pub(crate) pressure: f64,
     /// From 0, where compactions take their time, to 1, where all threads run at full speed.
     pub(crate) urgency: f64,
+    /// True if compactions avoid some tables. Waiting for them would keep out the repair.
+    pub(crate) has_pinned_tables: bool,
 }
 
 impl CompactionBacklog {
@@ -59,7 +61,9 @@ impl CompactionBacklog {
         // Garbage slows no writer: the more there is, the cheaper it is to collect.
         let garbage = (versions.usage.garbage_share() - GARBAGE_SHARE_TARGET)
             / (GARBAGE_SHARE_URGENT - GARBAGE_SHARE_TARGET);
-        Self { debt_bytes, pressure, urgency: (pressure / PRESSURE_URGENT).max(garbage).min(1.0) }
+        let urgency = (pressure / PRESSURE_URGENT).max(garbage).min(1.0);
+        let has_pinned_tables = !versions.current.unreadable.is_empty();
+        Self { debt_bytes, pressure, urgency, has_pinned_tables }
     }
 }
 
@@ -158,9 +162,8 @@ impl<'a> CompactionPicker<'a> {
             } else {
                 u64::MAX
             };
-            if let Some(job) =
-                self.merge_into(runs, first, overlap_max).filter(|job| self.fits(job))
-            {
+            let merge = self.merge_into(runs, first, overlap_max);
+            if let Some(job) = merge.filter(|job| !job.meets_damage() && self.fits(job)) {
                 if self.is_free(&job) {
                     return Some(job);
                 } else if !(is_urgent && has_free_level) {
@@ -170,7 +173,8 @@ impl<'a> CompactionPicker<'a> {
                     return None;
                 }
             }
-            // The first level is too large, busy while L0 cannot wait, or too much for the disk.
+            // The first level is too large, damaged, busy while L0 cannot wait, or too much for the
+            // disk.
             let above = has_free_level.then(|| self.merge_into(runs, first + 1, 0)).flatten();
             if let Some(job) = above.filter(|job| self.fits(job) && self.is_free(job)) {
                 return Some(job);
@@ -179,6 +183,7 @@ impl<'a> CompactionPicker<'a> {
         // Nothing can leave L0, but there can be fewer runs, which keeps flushes going. Only
         // neighbours can be merged without changing the order of entries.
         let pairs = l0.windows(2).map(|two| Compaction::merge(version, two.to_vec(), two[1].0));
+        let pairs = pairs.filter(|job| !job.meets_damage());
         pairs.min_by_key(Compaction::cost).filter(|job| is_urgent && self.fits(job))
     }
 
@@ -246,6 +251,7 @@ impl<'a> CompactionPicker<'a> {
 
     pub(super) fn is_free(&self, job: &Compaction) -> bool {
         !self.versions.running().chain(&self.waiting).any(|other| other.conflicts_with(job))
+            && !job.meets_damage()
     }
 
     pub(super) fn fits(&mut self, job: &Compaction) -> bool {

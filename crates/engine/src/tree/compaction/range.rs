@@ -50,11 +50,13 @@ impl Shared {
             // Its tables cannot be split, and its families share them.
             return self.compact_all().map(|()| None);
         }
+        let parts = self.views.current().version.unpinned_parts(span);
+        let Some(part) = parts.first() else { return Ok(None) };
         let budget = self.reclaim_budget();
-        let mut end = span.end.clone();
+        let mut end = part.end.clone();
         let mut fits = true;
         let done = self.run_alone(|versions| {
-            let job = Compaction::slice(&versions.current, span, self.slice_bytes())?;
+            let job = Compaction::slice(&versions.current, part, self.slice_bytes())?;
             end = job.span.end.clone();
             fits = job.cost() <= budget;
             fits.then_some(job)

@@ -103,7 +103,9 @@ impl Shared {
             }
             _ => vec![span.clone()],
         };
-        parts.retain(|part| levels.runs().any(|run| run.overlaps(part)));
+        parts.retain(|it| {
+            levels.runs().any(|run| run.overlaps(it)) && !view.version.is_pinned_in(it)
+        });
         let bytes = parts.iter().map(|part| table_bytes_in(levels, part)).sum();
         Ok(StretchPlan { flush_bytes: first.map(|_| active.size()), parts, bytes })
     }

@@ -114,6 +114,7 @@ fn sparse_candidates(version: &TreeVersion, now: Option<u64>) -> Vec<(Height, By
         let hidden: u64 = above.filter_map(|table| table.stats.hidden_bytes()).sum();
         let dead_max = hidden + table.stats.expired_bytes(now);
         dead_max as f64 >= DEAD_SHARE_RECLAIM * table.totals.data_bytes() as f64
+            && !version.is_pinned_in(&table.span)
     };
     let tables = version.tables().rev().filter(may_be_sparse);
     tables.map(|(height, table)| (height, table.span.start.clone())).collect()

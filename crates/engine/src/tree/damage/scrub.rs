@@ -1,4 +1,5 @@
-//! Scrub: reads all data in turn, so that damage in cold files is found while other copies exist.
+//! Scrub: reads all data in turn from the device, so that damage in cold files is found while other
+//! copies exist.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,14 +9,14 @@ use kiva_base::{IgnorePoison, split_mix};
 
 use crate::Order;
 use crate::knobs::SCRUB_STEP_BYTES_MIN;
-use crate::limits::SCRUB_STEP_BYTES_MAX;
+use crate::limits::{MANIFEST_SCRUB_INTERVAL, SCRUB_STEP_BYTES_MAX};
 use crate::tree::Shared;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::table::ScanState;
 use crate::tree::read::cursor::RunCursor;
 use crate::tree::span::KeySpan;
-use crate::tree::version::{Height, TreeVersion};
+use crate::tree::version::{Height, TreeVersion, VersionBuilder};
 
 /// Progress of the scrub.
 #[derive(Default)]
@@ -24,6 +25,7 @@ pub(crate) struct Scrub {
     position: Option<ScrubPosition>,
     /// Bytes that it may read.
     credit: f64,
+    since_manifest: Duration,
 }
 
 /// Position in the order of [`TreeVersion::tables`]. That goes downward like the data, so a
@@ -45,6 +47,11 @@ impl Shared {
         let version = self.views.current().version.clone();
         let bytes = version.data_bytes() as f64;
         let mut scrub = self.scrub.lock().ignore_poison();
+        scrub.since_manifest += elapsed;
+        if scrub.since_manifest >= interval.min(MANIFEST_SCRUB_INTERVAL) {
+            scrub.since_manifest = Duration::ZERO;
+            self.scrub_manifest()?;
+        }
         let earned = bytes * elapsed.div_duration_f64(interval);
         scrub.credit = (scrub.credit + earned).min(SCRUB_STEP_BYTES_MAX as f64).min(bytes);
         if scrub.credit < SCRUB_STEP_BYTES_MIN.cap(version.data_bytes()) as f64 {
@@ -65,6 +72,15 @@ impl Shared {
         Ok(())
     }
 
+    /// Writes the manifest anew if it cannot be read. Its only other copy is in memory.
+    fn scrub_manifest(&self) -> Result<()> {
+        let Err(error) = self.manifest.lock().ignore_poison().verify() else { return Ok(()) };
+        tracing::error!(%error, "the manifest cannot be read: writing it anew");
+        let mut versions = self.versions.lock().ignore_poison();
+        let unchanged = VersionBuilder::new(&versions.current);
+        self.commit(&mut versions, unchanged, 0)
+    }
+
     /// Reads the next table, as far as the credit goes. Returns the position after that.
     fn scrub_table(
         &self,
@@ -75,7 +91,7 @@ impl Shared {
         let Some(mut at) = next_table(version, from) else { return Ok(None) };
         let table = version.table_at(at.height, &at.key).expect("the position is in a table");
         let rest = KeySpan { start: at.key.clone(), end: table.span.end.clone() };
-        let mut scan = ScanState::new(rest, Order::Forward, BlockReader::uncached());
+        let mut scan = ScanState::new(rest, Order::Forward, BlockReader::from_device());
         let before = *credit;
         let mut read = || -> Result<Option<Bytes>> {
             let Some(mut cursor) = RunCursor::of_table(table, &mut scan)? else { return Ok(None) };

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kiva_durable::DeviceFile;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::cache::CachedFrame;
 use super::os;
 use super::{FileStore, TreeFile};
 use crate::knobs::{READAHEAD_BYTES_MAX, READAHEAD_MEMORY, READAHEAD_TRIGGER};
-use crate::limits::{READAHEAD_GAP_MAX, SCAN_CACHE_SHARE};
+use crate::limits::{DEVICE_FILES_MAX, READAHEAD_GAP_MAX, SCAN_CACHE_SHARE};
 use crate::tree::error::{Result, damaged, read_error};
 use crate::tree::format::block::Block;
 use crate::tree::format::frame::{self, FrameHandle};
@@ -31,12 +34,19 @@ pub(crate) struct BlockReader {
     /// The last read of each file, with its offset.
     readahead: BTreeMap<u64, (u64, Bytes)>,
     readahead_bytes: usize,
+    /// Open files of a reader that passes the page cache by as well.
+    device: Option<BTreeMap<u64, DeviceFile>>,
 }
 
 impl BlockReader {
     /// Creates a reader for background work.
     pub(crate) fn uncached() -> Self {
         Self { bypasses_cache: true, ..Self::default() }
+    }
+
+    /// Creates a reader that checks what the device has.
+    pub(crate) fn from_device() -> Self {
+        Self { device: Some(BTreeMap::new()), ..Self::uncached() }
     }
 
     /// Creates a reader that adds nothing to the cache.
@@ -113,7 +123,7 @@ impl BlockReader {
         {
             self.read_ahead(file, handle)?
         } else {
-            read_at(file, handle.offset, handle.len)?
+            read_at(&mut self.device, file, handle.offset, handle.len)?
         };
         frame::decode(frame, file.id(), handle.offset).ok_or_else(|| {
             let reason = format!("the checksum at byte {} does not match", handle.offset);
@@ -135,8 +145,15 @@ impl BlockReader {
             let is_sequential = (*start..=end + READAHEAD_GAP_MAX).contains(&handle.offset);
             let ahead = if is_sequential { ahead_max.min(2 * bytes.len()) } else { 0 };
             let len = (handle.len + ahead).min((file.meta.size - handle.offset) as usize);
-            self.readahead_bytes = self.readahead_bytes + len - bytes.len();
-            *bytes = read_at(file, handle.offset, len)?;
+            let read = match read_at(&mut self.device, file, handle.offset, len) {
+                // A bad sector further on must not cost this frame.
+                Err(error) if error.is_unreadable() && len > handle.len => {
+                    read_at(&mut self.device, file, handle.offset, handle.len)
+                }
+                read => read,
+            }?;
+            self.readahead_bytes = self.readahead_bytes + read.len() - bytes.len();
+            *bytes = read;
             // Only now: after an error the old bytes must keep their offset.
             *start = handle.offset;
         }
@@ -152,16 +169,57 @@ pub(crate) fn malformed(file: &TreeFile) -> EngineError {
     damaged(&file.guard.path(), "it has a malformed block")
 }
 
-fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
+impl TreeFile {
+    /// Returns true if the device has all of it as it was written.
+    pub(crate) fn is_intact(&self) -> bool {
+        let mut device = Some(BTreeMap::new());
+        let mut checksum = Xxh3::new();
+        let step = READAHEAD_MEMORY.get();
+        for offset in (0..self.meta.size).step_by(step) {
+            let len = step.min((self.meta.size - offset) as usize);
+            let Ok(bytes) = read_at(&mut device, self, offset, len) else { return false };
+            checksum.update(&bytes);
+        }
+        checksum.digest128() == self.meta.checksum
+    }
+
+    /// Makes the next reads open it again and ask the device, since caches keep wrong bytes too.
+    pub(crate) fn evict(&self) {
+        self.guard.store.descriptors.remove(self.id());
+        if let Ok(file) = DeviceFile::open(&self.guard.path()) {
+            file.evict();
+        }
+    }
+}
+
+fn read_at(
+    device: &mut Option<BTreeMap<u64, DeviceFile>>,
+    file: &TreeFile,
+    offset: u64,
+    len: usize,
+) -> Result<Bytes> {
+    let mut buffer = vec![0; len];
+    match device {
+        Some(open) => read_device(open, file, &mut buffer, offset)
+            .map_err(|error| read_error(&file.guard.path(), error))?,
+        None => read_buffered(file, &mut buffer, offset)?,
+    }
+    if let Some(hook) = &file.guard.store.options.read_hook {
+        let hooked = hook(file.id(), offset, &mut buffer);
+        hooked.map_err(|error| read_error(&file.guard.path(), error))?;
+    }
+    Ok(buffer.into())
+}
+
+fn read_buffered(file: &TreeFile, buffer: &mut [u8], offset: u64) -> Result<()> {
     let store = &file.guard.store;
     let failed = |error| read_error(&file.guard.path(), error);
     let open = store.descriptors.get(file.id());
-    let mut buffer = vec![0; len];
     // This thread serves other requests too. It reads only from the page cache, and opens no file,
     // which may need the disk as well.
     if !non_blocking::may_block() && !store.is_in_memory {
-        if open.as_ref().is_some_and(|open| os::read_from_page_cache(open, &mut buffer, offset)) {
-            return Ok(buffer.into());
+        if open.as_ref().is_some_and(|open| os::read_from_page_cache(open, buffer, offset)) {
+            return Ok(());
         }
         non_blocking::check_disk_read()?;
     }
@@ -173,11 +231,22 @@ fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
             open
         }
     };
-    open.read_exact_at(&mut buffer, offset).map_err(failed)?;
-    if let Some(hook) = &store.options.read_hook {
-        hook(file.id(), offset, &mut buffer).map_err(failed)?;
+    open.read_exact_at(buffer, offset).map_err(failed)
+}
+
+fn read_device(
+    open: &mut BTreeMap<u64, DeviceFile>,
+    file: &TreeFile,
+    buffer: &mut [u8],
+    offset: u64,
+) -> io::Result<()> {
+    if !open.contains_key(&file.id()) {
+        if open.len() >= DEVICE_FILES_MAX {
+            open.clear();
+        }
+        open.insert(file.id(), DeviceFile::open(&file.guard.path())?);
     }
-    Ok(buffer.into())
+    open[&file.id()].read_exact_at(buffer, offset)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use kiva_base::IgnorePoison;
 
 use crate::EngineError;
 use crate::knobs::{DEAD_STEPS_MAX, DEAD_STRETCHES_MAX};
-use crate::tree::error::is_device_error;
+use crate::tree::error::unreadable_file;
 use crate::tree::span::KeySpan;
 
 /// Reports of one tree.
@@ -19,13 +19,12 @@ pub(crate) struct ReadReports {
 
 #[derive(Default)]
 struct State {
-    /// Damaged files that tables may still use.
+    /// Files of which a read has failed, until they are found intact or no table uses them.
     damaged: BTreeSet<u64>,
-    /// All so far. Reads of their lost keys report them again.
+    /// Those that have not been searched for lost keys since that read.
+    unchecked: BTreeSet<u64>,
+    /// All so far, so that each is logged once.
     ever_damaged: BTreeSet<u64>,
-    /// Files of which a read has failed, so that each is logged once.
-    ever_failed: BTreeSet<u64>,
-    is_salvage: bool,
     /// The most costly first.
     stretches: Vec<StretchCost>,
     /// True if there is work that [`ReadReports::wait`] has not announced.
@@ -67,36 +66,38 @@ impl StretchCost {
 }
 
 impl ReadReports {
-    /// Lets errors of the device count as damage. Only an operator can tell that they will stay.
-    pub(crate) fn begin_salvage(&self) {
-        self.state().is_salvage = true;
-    }
-
-    /// Returns true if the data behind an error is to be given up.
-    pub(crate) fn is_loss(&self, error: &EngineError) -> bool {
-        error.is_damage() || is_device_error(error) && self.state().is_salvage
-    }
-
-    /// Records the file of an error, if it is a damaged table or blob file.
+    /// Records the file of an error, if it is a table or blob file that cannot be read.
     pub(crate) fn on_error(&self, error: &EngineError) {
-        let (EngineError::Damaged { path, .. } | EngineError::Io { path, .. }) = error else {
-            return;
-        };
-        let id = path.file_name().and_then(|name| name.to_str()?.parse().ok());
-        let Some(id) = id.filter(|_| error.is_unreadable()) else { return };
-        if !self.is_loss(error) {
-            if self.state().ever_failed.insert(id) {
-                tracing::error!(%error, "the disk fails to read a file; keeping it");
+        let Some(id) = unreadable_file(error) else { return };
+        if self.state().ever_damaged.insert(id) {
+            if error.is_damage() {
+                tracing::error!(%error, "found a damaged file");
+            } else {
+                tracing::error!(%error, "the disk fails to read a file");
             }
-            return;
         }
+        self.check_again(id);
+    }
+
+    /// Does the same, unless the file is being repaired: for the errors of that repair.
+    pub(crate) fn on_repair_error(&self, error: &EngineError) {
+        if unreadable_file(error).is_some_and(|id| !self.state().damaged.contains(&id)) {
+            self.on_error(error);
+        }
+    }
+
+    /// Has a file searched for lost keys.
+    pub(crate) fn check_again(&self, id: u64) {
         let mut state = self.state();
-        if state.ever_damaged.insert(id) {
-            tracing::error!(%error, "found a damaged file");
-        }
-        if state.damaged.insert(id) {
+        state.damaged.insert(id);
+        if state.unchecked.insert(id) {
             self.wake(state);
         }
+    }
+
+    /// Removes the files that wait for that search.
+    pub(crate) fn take_unchecked(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.state().unchecked)
     }
 
     /// Returns the files that wait for their repair.
@@ -109,9 +110,13 @@ impl ReadReports {
         self.state().ever_damaged.len() as u64
     }
 
-    /// Forgets a file that no table uses any more.
+    /// Forgets a file that is intact, or that no table uses any more.
     pub(crate) fn on_repaired(&self, id: u64) {
-        self.state().damaged.remove(&id);
+        let mut state = self.state();
+        // Another read may have failed meanwhile.
+        if !state.unchecked.contains(&id) {
+            state.damaged.remove(&id);
+        }
     }
 
     /// Adds a stretch to the known ones that it overlaps.

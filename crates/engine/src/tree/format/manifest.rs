@@ -17,6 +17,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kiva_durable::DeviceFile;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 use super::encoding::ByteReader;
@@ -47,7 +48,7 @@ pub(crate) struct StoredManifest {
 
 impl StoredManifest {
     pub(crate) fn read(directory: &Path) -> Result<Self> {
-        let read = |path: &Path| fs::read(path).map_err(|error| read_error(path, error));
+        let read = |path: &Path| DeviceFile::read(path).map_err(|error| read_error(path, error));
         let current = read(&directory.join(CURRENT))?;
         let mut fields = ByteReader(&current);
         let (number, proof, format) = match (fields.u64(), fields.u128(), fields.0) {
@@ -118,7 +119,7 @@ impl ManifestWriter {
             self.log.take().filter(|log| !MANIFEST_BYTES_MIN.crossed_if(log.len >= log.len_max))
         {
             let added = edit.added.iter().map(|(height, table)| (*height, table));
-            let lost = edit.changes_lost.then(|| version.lost.all());
+            let lost = edit.changes_lost.then(|| edits::listed_spans(version));
             let bytes =
                 edits::encode(version.format, lost.as_deref(), &edit.removed, added, is_listed);
             self.write(&log.file, &path_of(&self.store.directory, self.number), &bytes, log.len)?;
@@ -135,7 +136,7 @@ impl ManifestWriter {
                 current: encode_current(number, xxh3_128(&bytes), LEGACY_TAG),
             }
         } else {
-            let lost = Some(version.lost.all()).filter(|lost| !lost.is_empty());
+            let lost = Some(edits::listed_spans(version)).filter(|lost| !lost.is_empty());
             let bytes =
                 edits::encode(version.format, lost.as_deref(), &[], version.tables(), &|_| false);
             let file = self.create(&path_of(directory, number), &bytes)?;
@@ -164,6 +165,17 @@ impl ManifestWriter {
         self.number = prepared.number;
         self.log = prepared.log;
         Ok(())
+    }
+
+    /// Checks that a restart would find the current version. Otherwise the next edit begins a new
+    /// manifest.
+    pub(crate) fn verify(&mut self) -> Result<()> {
+        let verified = StoredManifest::read(&self.store.directory).and_then(|stored| {
+            let is_current = stored.number == self.number
+                && self.log.as_ref().is_none_or(|log| log.len == stored.bytes.len() as u64);
+            is_current.then_some(()).ok_or_else(|| damaged(&stored.path, "it lacks edits"))
+        });
+        verified.inspect_err(|_| self.log = None)
     }
 
     fn create(&self, path: &Path, bytes: &[u8]) -> Result<File> {

@@ -11,14 +11,14 @@ use super::merging_iter::{MergedEntry, MergingIter};
 use super::super_version::{CurrentView, LocalVersion};
 use crate::limits::{KEY_SIZE_MAX, VERSION_STEPS};
 use crate::tree::SeqNo;
-use crate::tree::error::{Result, damaged};
+use crate::tree::error::{Result, damaged, unreadable_file};
 use crate::tree::files::reader::BlockReader;
 use crate::tree::files::reports::{DeadEntries, StretchCost};
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::table::ScanState;
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::write::memtable::MemtableCursor;
-use crate::{Cf, EngineSnapshot, Iter, Order, ValueFilter, non_blocking};
+use crate::{Cf, EngineError, EngineSnapshot, Iter, Order, ValueFilter, non_blocking};
 
 pub(crate) struct TreeSnapshot {
     view: LocalVersion,
@@ -60,7 +60,24 @@ impl TreeSnapshot {
         {
             return Ok(());
         }
-        Err(damaged(&self.view.store.path_of(lost.file), "some of its keys are lost"))
+        Err(self.lost_error(lost.file))
+    }
+
+    fn lost_error(&self, file: u64) -> EngineError {
+        damaged(&self.view.store.path_of(file), "some of its keys cannot be read")
+    }
+
+    /// Reports the error of a read in a span, unless it is known to be unreadable there.
+    #[cold]
+    fn on_error(&self, span: &KeySpan, error: EngineError) -> EngineError {
+        let unreadable = &self.view.version.unreadable;
+        match unreadable_file(&error).filter(|file| unreadable.has_file(*file)) {
+            Some(file) if !unreadable.overlapping(span).is_empty() => self.lost_error(file),
+            _ => {
+                self.view.store.reports.on_error(&error);
+                error
+            }
+        }
     }
 
     /// Ends a scan at the first bound of a range tombstone or a lost span, and returns the rest.
@@ -134,7 +151,7 @@ impl EngineSnapshot for TreeSnapshot {
         let mut tables = self.view.version.levels_of(&key).runs().flat_map(|it| it.table_of(&key));
         let found = tables.find_map(|table| table.get(&key, hash, &mut reader).transpose());
         reader.report(&self.view.store);
-        found.unwrap_or(Ok(None)).inspect_err(|error| self.view.store.reports.on_error(error))
+        found.unwrap_or(Ok(None)).map_err(|it| self.on_error(&KeySpan::inclusive(&key, &key), it))
     }
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
@@ -146,7 +163,7 @@ impl EngineSnapshot for TreeSnapshot {
     }
 
     fn iter_from_files(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
-        self.scan(cf, range, Order::Forward, BlockReader::uncached())
+        self.scan(cf, range, Order::Forward, BlockReader::from_device())
     }
 }
 
@@ -174,7 +191,7 @@ impl TreeIter {
         &mut self,
         read: impl Fn(&mut MergedEntry<'_>) -> Result<Option<T>>,
     ) -> Result<Option<(Bytes, T)>> {
-        self.search(read).inspect_err(|error| self.snapshot.view.store.reports.on_error(error))
+        self.search(read).map_err(|error| self.snapshot.on_error(&self.entries.scan.span, error))
     }
 
     #[inline]

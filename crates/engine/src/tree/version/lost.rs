@@ -25,11 +25,27 @@ pub(crate) struct LostSpans {
     spans: Arc<[LostSpan]>,
     /// Parts of them that further files have lost too, which keeps those in quarantine.
     repeated: Arc<[LostSpan]>,
+    /// Ascending ids of the files.
+    files: Arc<[u64]>,
 }
 
 impl LostSpans {
     pub(crate) fn is_empty(&self) -> bool {
         self.spans.is_empty()
+    }
+
+    pub(crate) fn files(&self) -> &[u64] {
+        &self.files
+    }
+
+    pub(crate) fn has_file(&self, id: u64) -> bool {
+        self.files.binary_search(&id).is_ok()
+    }
+
+    /// Returns the spans of one file, and those of the others.
+    pub(crate) fn split_off(&self, file: u64) -> [Self; 2] {
+        let (own, others): (Vec<_>, _) = self.all().into_iter().partition(|it| it.file == file);
+        [own, others].map(Self::from_iter)
     }
 
     /// Returns the spans of all files, which may overlap.
@@ -57,7 +73,7 @@ impl LostSpans {
     }
 
     /// Returns the spans as they were before single keys were cut out.
-    fn joined(&self) -> impl Iterator<Item = LostSpan> {
+    pub(crate) fn joined(&self) -> impl Iterator<Item = LostSpan> {
         let are_parts = |one: &LostSpan, next: &LostSpan| {
             one.file == next.file
                 && next.span.start.strip_suffix(&[0]) == Some(&one.span.end)
@@ -122,6 +138,8 @@ impl FromIterator<LostSpan> for LostSpans {
             }
             is_joined
         });
+        let files = spans.chunk_by(|one, other| one.file == other.file).map(|it| it[0].file);
+        let files = files.collect();
         spans.sort_by(|one, other| one.span.start.cmp(&other.span.start));
         let mut repeated = Vec::new();
         spans.dedup_by(|LostSpan { span, file }, earlier| {
@@ -132,7 +150,7 @@ impl FromIterator<LostSpan> for LostSpans {
             }
             span.is_empty()
         });
-        Self { spans: spans.into(), repeated: repeated.into() }
+        Self { spans: spans.into(), repeated: repeated.into(), files }
     }
 }
 

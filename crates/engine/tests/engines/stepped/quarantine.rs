@@ -1,10 +1,12 @@
 //! A damaged file costs some keys, whose reads fail, and nothing else.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use kiva_base::{ClusterVersion, split_mix};
+use kiva_engine::limits::{L0_RUNS_STOP, L0_RUNS_URGENT, MANIFEST_SCRUB_INTERVAL};
 use kiva_engine::tree::EngineLoad;
 use kiva_engine::{EngineError, Health};
 
@@ -82,37 +84,145 @@ fn any_flipped_bit_gives_no_wrong_value_and_heals_with_the_replaced_range() {
         let mut scan = tree.engine.snapshot().iter(Cf::Default, &KeyRange::ALL, Order::Reverse);
         let scanned = std::iter::from_fn(|| scan.next().transpose());
         assert_eq!(scanned.collect::<Result<Vec<_>, _>>().is_err(), !ranges.is_empty());
+        drop(scan);
         losses += usize::from(!lost.is_empty());
 
         let all = Vec::from_iter((0..KEYS).map(|number| (number, value(number, 1))));
         tree.replace(0..u32::MAX, &all);
         assert_eq!(tree.scan(), all);
         assert_eq!(tree.engine.lost_ranges(), []);
+        tree.settle();
         assert!(!file.exists());
     }
     assert!(losses >= 10, "{losses}");
 }
 
-#[test]
-fn a_file_that_fails_to_read_stays_and_is_served_again() {
-    let tree = SteppedTree::open(two_generations(quarantining()).close(), quarantining());
-    let files = tree.engine.client_files();
-    // A link to itself cannot be opened.
-    for file in &files {
-        fs::rename(file, file.with_extension("away")).expect("renames");
-        std::os::unix::fs::symlink(file, file).expect("links");
-    }
-    assert!(try_get(&tree, 10).is_err());
-    assert!(tree.engine.compact_range(Cf::Default, &KeyRange::ALL).is_err());
-    tree.step(TreeStep::Maintain(EngineLoad::Busy, 8 * DAY));
-    tree.settle();
-    assert_eq!((tree.engine.health(), tree.engine.lost_ranges()), (Health::Good, vec![]));
+/// Reasons for which intact data cannot be read.
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    BadSector,
+    Zeros,
+    MissingFiles,
+}
 
-    for file in &files {
-        fs::rename(file.with_extension("away"), file).expect("renames");
+/// Returns options under which a sector of each of these files has an outage, until the flag falls.
+fn with_outage(outage: Outage, files: &[PathBuf]) -> (Options, Arc<AtomicBool>) {
+    let is_on = Arc::new(AtomicBool::new(true));
+    let flag = is_on.clone();
+    let names =
+        Vec::from_iter(files.iter().map(|it| it.file_name().expect("is a file").to_owned()));
+    let hook = move |file: u64, offset: u64, bytes: &mut [u8]| {
+        let is_hit = flag.load(Relaxed) && names.contains(&file.to_string().into());
+        let sector = 20_480_u64.checked_sub(offset).and_then(|at| bytes.get_mut(at as usize..));
+        match (outage, sector.filter(|rest| is_hit && !rest.is_empty())) {
+            (Outage::BadSector, Some(_)) => return Err(std::io::Error::from_raw_os_error(5)),
+            (Outage::Zeros, Some(rest)) => rest.iter_mut().take(512).for_each(|byte| *byte = 0),
+            _ => {}
+        }
+        Ok(())
+    };
+    (Options { read_hook: Some(Arc::new(hook)), ..quarantining() }, is_on)
+}
+
+#[test]
+fn an_outage_costs_nothing_whatever_its_cause_and_however_long_it_lasts() {
+    for outage in [Outage::BadSector, Outage::Zeros, Outage::MissingFiles] {
+        let tree = two_generations(quarantining());
+        let files = tree.engine.client_files();
+        let (options, is_on) = with_outage(outage, &files);
+        let directory = tree.close();
+        let away = TempDir::new().expect("makes a directory");
+        let moved = files.iter().filter(|_| matches!(outage, Outage::MissingFiles));
+        let moved = Vec::from_iter(moved.map(|it| (it, away.path().join(it.file_name().unwrap()))));
+        for (file, away) in &moved {
+            fs::rename(file, away).expect("renames");
+        }
+        let tree = SteppedTree::open(directory, options.clone());
+        tree.step(TreeStep::Maintain(EngineLoad::Busy, 8 * DAY));
+        tree.settle();
+        let lost = unreadable(&tree);
+        assert!(!lost.is_empty() && !tree.engine.lost_ranges().is_empty(), "{outage:?}");
+
+        // Far more runs than stall writes, each of which overlaps all damaged tables.
+        for round in 0..2 * L0_RUNS_STOP as u32 {
+            let pairs = [0, KEYS + round].map(|number| (number, value(number, 1)));
+            tree.flush(|batch| put_all(batch, Cf::Default, &pairs));
+            tree.settle();
+        }
+        assert!(tree.engine.stats().l0_runs <= L0_RUNS_URGENT, "{outage:?}");
+        tree.engine.compact().expect("compacts what it can");
+        tree.engine.reclaim_space().expect("reclaims what it can");
+        let tree = SteppedTree::open(tree.close(), options);
+        assert!(!tree.engine.lost_ranges().is_empty(), "{outage:?} is known after a restart");
+        assert_eq!(tree.engine.health(), Health::Good);
+
+        is_on.store(false, Relaxed);
+        for (file, away) in &moved {
+            fs::rename(away, file).expect("renames");
+        }
+        tree.step(TreeStep::ServeReports);
+        assert_eq!((tree.engine.lost_ranges(), unreadable(&tree)), (vec![], vec![]), "{outage:?}");
+        tree.engine.compact().expect("compacts");
+        assert_eq!(tree.numbers().len(), KEYS as usize + 2 * L0_RUNS_STOP);
+        assert_eq!(tree.engine.stats().l0_runs, 0);
     }
-    tree.engine.compact().expect("compacts");
+}
+
+#[test]
+fn a_salvage_tries_the_keys_once_more() {
+    let tree = two_generations(quarantining());
+    let (options, is_on) = with_outage(Outage::Zeros, &tree.engine.client_files());
+    let tree = SteppedTree::open(tree.close(), options);
+    unreadable(&tree);
+    tree.settle();
+    let lost = tree.engine.lost_ranges();
+    assert!(!lost.is_empty());
+    is_on.store(false, Relaxed);
+    tree.engine.accept_loss(&lost).expect("salvages");
     assert_eq!(unreadable(&tree), [0; 0]);
+}
+
+#[test]
+fn the_filter_of_a_table_clears_the_keys_that_its_damaged_block_lacks() {
+    let tree = SteppedTree::new(quarantining());
+    tree.flush(|batch| put_all(batch, Cf::Default, &pairs(0..KEYS, 100)));
+    let older = tree.engine.client_files();
+    tree.flush(|batch| put_all(batch, Cf::Default, &pairs([0, KEYS - 1], 10)));
+    let newer = tree.engine.client_files().into_iter().find(|it| !older.contains(it));
+    flip_bit(&newer.expect("is flushed"), 3);
+    assert!(try_get(&tree, 0).is_err());
+    tree.settle();
+    assert_eq!(tree.engine.lost_ranges().len(), 1);
+    let failing = Vec::from_iter((0..KEYS).filter(|number| try_get(&tree, *number).is_err()));
+    assert!(failing.ends_with(&[KEYS - 1]) && failing.len() < KEYS as usize / 20, "{failing:?}");
+}
+
+#[test]
+fn a_range_deletion_ends_the_loss_of_a_key_that_was_written_again() {
+    let tree = SteppedTree::new(quarantining());
+    tree.ingest(&pairs([7], 100));
+    flip_bit(&tree.engine.client_files()[0], 3);
+    assert!(try_get(&tree, 7).is_err());
+    tree.settle();
+    tree.write(|batch| batch.put(Cf::Default, &key(7), b"new"));
+    let lost = tree.engine.lost_ranges().remove(0);
+    tree.write(|batch| batch.delete_range(Cf::Default, &lost.range));
+    // Only what the engine has asked for.
+    tree.step(TreeStep::Flush);
+    assert_eq!(tree.engine.lost_ranges(), []);
+}
+
+#[test]
+fn the_scrub_writes_a_damaged_manifest_anew() {
+    for name in ["current", "v"] {
+        let tree = two_generations(quarantining());
+        let files = fs::read_dir(tree.directory.path().join("tree")).expect("lists").flatten();
+        let mut files = files.filter(|it| it.file_name().to_string_lossy().starts_with(name));
+        flip_bit(&files.next().expect("exists").path(), 18);
+        tree.step(TreeStep::Maintain(EngineLoad::Busy, MANIFEST_SCRUB_INTERVAL));
+        tree.engine.abort();
+        assert_eq!(unreadable(&SteppedTree::open(tree.close(), quarantining())), [0; 0]);
+    }
 }
 
 #[test]
@@ -141,7 +251,7 @@ fn a_lost_key_can_be_written_again_and_a_lost_range_deleted() {
 }
 
 #[test]
-fn the_most_keys_that_may_be_written_into_a_lost_range_stay_readable() {
+fn more_keys_than_the_manifest_lists_may_be_written_into_a_lost_range() {
     let count = kiva_engine::limits::LOST_SPANS_MAX as u32;
     let tree = SteppedTree::new(quarantining());
     tree.ingest(&[0, count + 1].map(|number| (number, "lost".into())));
@@ -151,7 +261,7 @@ fn the_most_keys_that_may_be_written_into_a_lost_range_stay_readable() {
     tree.ingest(&pairs(1..count + 1, 1));
     let tree = SteppedTree::open(tree.close(), quarantining());
     let is_readable = [0, 1, count - 1, count].map(|number| try_get(&tree, number).is_ok());
-    assert_eq!(is_readable, [false, true, true, false]);
+    assert_eq!(is_readable, [false, true, true, true]);
     tree.engine.accept_loss(&tree.engine.lost_ranges()).expect("salvages");
     assert_eq!(tree.numbers().len(), count as usize);
 }
@@ -205,7 +315,7 @@ fn a_salvage_names_the_keys_of_a_missing_file_and_gives_up_only_the_accepted_one
     tree.ingest(&pairs(100..200, 100));
     let directory = tree.close();
     fs::remove_file(&missing).expect("removes");
-    let refusal = TreeEngine::open(directory.path(), quarantining()).expect_err("lacks a file");
+    let refusal = TreeEngine::open(directory.path(), options()).expect_err("lacks a file");
     assert!(refusal.is_damage(), "{refusal}");
 
     let engine = TreeEngine::open_for_salvage(directory.path(), options()).expect("opens");

@@ -12,7 +12,8 @@
 //! flags    = 01 hidden bytes follow + 02 expiries follow + 04 its bytes of blobs are estimated
 //! ```
 //!
-//! Format 4 lacks the records 04 and 05.
+//! Format 4 lacks the records 04 and 05. In 05, the id of a file is above 2^62 if its tables still
+//! have the entries. Release 0.5 takes that for a file that is gone, and has the span replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::tree::format::table::stats::{Expiries, TableStats};
 use crate::tree::format::table::{Sstable, TableTotals};
 use crate::tree::span::{KeySpan, family_of};
 use crate::tree::version::lost::LostSpan;
-use crate::tree::version::{Height, TreeFormat};
+use crate::tree::version::{Height, TreeFormat, TreeVersion};
 
 const FILE: u64 = 1;
 const ADD: u64 = 2;
@@ -38,8 +39,18 @@ const HAS_HIDDEN_BYTES: u64 = 0x01;
 const HAS_EXPIRIES: u64 = 0x02;
 const ARE_BLOBS_ESTIMATED: u64 = 0x04;
 
+/// Bit in the file id of a span that is only unreadable.
+const IS_UNREADABLE: u64 = 1 << 62;
+
 /// Largest size or count of one table.
 const AMOUNT_MAX: u64 = (1 << 40) - 1;
+
+/// Returns the lost and the unreadable spans as a manifest lists them.
+pub(crate) fn listed_spans(version: &TreeVersion) -> Vec<LostSpan> {
+    let unreadable = version.unreadable.all().into_iter();
+    let marked = unreadable.map(|it| LostSpan { file: it.file | IS_UNREADABLE, ..it });
+    version.lost.all().into_iter().chain(marked).collect()
+}
 
 /// Encodes an edit, with the files that are not yet `listed`, and the lost spans if they change.
 pub(crate) fn encode<'a>(
@@ -122,6 +133,7 @@ pub(crate) struct ManifestContent {
     /// Tables by height and first key. Those of one height do not overlap.
     pub(crate) tables: BTreeMap<(Height, Bytes), ListedTable>,
     pub(crate) lost: Vec<LostSpan>,
+    pub(crate) unreadable: Vec<LostSpan>,
 }
 
 /// Table with the ids of its files.
@@ -159,6 +171,9 @@ pub(crate) fn replay(manifest: &[u8]) -> Option<ManifestContent> {
             _ => return None,
         }
     }
+    let unreadable = content.lost.extract_if(.., |it| it.file & IS_UNREADABLE != 0);
+    content.unreadable =
+        unreadable.map(|it| LostSpan { file: it.file & !IS_UNREADABLE, ..it }).collect();
     let mut used = BTreeSet::new();
     let mut previous_end = None;
     for ((height, start), table) in &content.tables {

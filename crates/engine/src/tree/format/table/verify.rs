@@ -5,15 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{ScanState, Sstable};
+use crate::flaw::{self, EngineFlaw};
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::block::{Block, ValueKind};
 use crate::tree::format::encoding::ByteReader;
 use crate::tree::format::legacy::{LegacyCursor, LegacyTable};
-use crate::tree::span::KeySpan;
-use crate::{EngineError, Order};
+use crate::tree::span::{KeySpan, family_of};
+use crate::{Cf, Order};
 
-/// Walk through the blocks of one table, on the disk and not in the cache.
+/// Walk through the blocks of one table, on the device and not in a cache.
 struct Verifier<'a> {
     table: &'a Sstable,
     reader: BlockReader,
@@ -23,28 +24,31 @@ struct Verifier<'a> {
 }
 
 impl Sstable {
-    /// Returns the ascending spans of damaged blocks and values. Reports their files.
+    /// Returns the ascending spans of the blocks and values within a span that cannot be read.
+    /// Reports their files.
     pub(crate) fn unreadable_spans(
         &self,
+        within: &KeySpan,
         checks_blobs_of: &dyn Fn(u64) -> bool,
     ) -> Result<Vec<KeySpan>> {
-        let reader = BlockReader::uncached();
+        let span = self.span.intersect(within);
+        let reader = BlockReader::from_device();
         let mut verifier =
             Verifier { table: self, reader, checks_blobs_of, unreadable: Vec::new() };
         match &self.file.legacy {
-            Some(legacy) => verifier.check_legacy(legacy)?,
-            None => verifier.check_table()?,
+            Some(legacy) => verifier.check_legacy(legacy, span)?,
+            None => verifier.check_table(&span)?,
         }
         Ok(verifier.unreadable)
     }
 }
 
 impl Verifier<'_> {
-    fn check_table(&mut self) -> Result<()> {
+    fn check_table(&mut self, span: &KeySpan) -> Result<()> {
         let table = self.table;
         let top = table.read_top(&mut self.reader);
-        let Some(top) = self.accept(top, &table.span)? else { return Ok(()) };
-        for (position, span) in children(&top, &table.span) {
+        let Some(top) = self.accept(top, span)? else { return Ok(()) };
+        for (position, span) in children(&top, span) {
             let index = table.read_index(&top, position, None, &mut self.reader);
             if let Some(index) = self.accept(index, &span)?.flatten() {
                 self.check_partition(&index, &span)?;
@@ -80,13 +84,10 @@ impl Verifier<'_> {
     }
 
     /// The library has no way past a damaged block, so the table is read from both ends.
-    fn check_legacy(&mut self, legacy: &LegacyTable) -> Result<()> {
-        let mut unread = self.table.span.clone();
+    fn check_legacy(&mut self, legacy: &LegacyTable, mut unread: KeySpan) -> Result<()> {
         let Err(error) = read_legacy(legacy, &mut unread, Order::Forward) else { return Ok(()) };
         // It fails in the same place at the latest.
-        let from_end = read_legacy(legacy, &mut unread, Order::Reverse);
-        // A read that may succeed later must not widen the loss.
-        let error = from_end.err().filter(EngineError::is_read_failure).unwrap_or(error);
+        let _ = read_legacy(legacy, &mut unread, Order::Reverse);
         // The cache may have served the second read. A copy uses it only after a lost span.
         if unread.is_empty() {
             unread = KeySpan::inclusive(&unread.start, &unread.start);
@@ -94,14 +95,16 @@ impl Verifier<'_> {
         self.accept::<()>(Err(error), &unread).map(drop)
     }
 
-    /// Returns the result of a read; `None` if it has met damage, which costs the span.
+    /// Returns the result of a read; `None` if it has failed, which costs the span.
     fn accept<T>(&mut self, read: Result<T>, span: &KeySpan) -> Result<Option<T>> {
-        let reports = &self.table.file.guard.store.reports;
+        // Losing its own records ends the store, so only proven damage counts for them.
+        let is_own = family_of(&self.table.span.start) == Some(Cf::Local);
+        let counts_failures = !is_own && !flaw::has(EngineFlaw::BadSectorIgnored);
         let error = match read {
-            Err(error) if reports.is_loss(&error) => error,
+            Err(error) if error.is_damage() || error.is_read_failure() && counts_failures => error,
             other => return other.map(Some),
         };
-        reports.on_error(&error);
+        self.table.file.guard.store.reports.on_repair_error(&error);
         if !span.is_empty() {
             let neighbour = self.unreadable.pop_if(|last| last.end == span.start);
             self.unreadable.push(neighbour.into_iter().fold(span.clone(), KeySpan::union));
