@@ -187,7 +187,9 @@ impl TableCursor {
 
     /// Estimates the bytes of the table file that the entry takes.
     pub(crate) fn file_bytes(&self) -> f64 {
-        self.blocks.frame_len as f64 * self.data.block.share_of(self.position) + INDEX_BYTES_PER_KEY
+        // The index has a key for each block, which counts where blocks have few.
+        let block_bytes = self.blocks.frame_len + self.key().len();
+        block_bytes as f64 * self.data.block.share_of(self.position) + INDEX_BYTES_PER_KEY
     }
 
     /// Returns the value, from its blob file if need be; `None` for a tombstone.
