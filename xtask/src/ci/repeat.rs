@@ -99,8 +99,9 @@ impl TestProgram {
 
     /// Returns the quick tests with threads. Runs each test alone, for a second at most.
     fn quick_tests(&self, root: &Path, copies: &[usize]) -> Result<Vec<String>> {
-        let listed =
-            kiva_launcher::output(self.command(root, 60).args(["--list", "--format=terse"]))?;
+        // Without a time limit, whose process would keep the pipes open until it is up.
+        let mut list = command(&self.path);
+        let listed = kiva_launcher::output(list.args(["--list", "--format=terse"]))?;
         let names = listed.lines().filter_map(|line| line.strip_suffix(": test"));
         let names =
             Vec::from_iter(names.filter(|name| !SKIPPED.iter().any(|it| name.contains(it))));
