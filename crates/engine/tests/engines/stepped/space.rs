@@ -302,3 +302,19 @@ fn zstd_waits_for_its_cluster_version_and_then_saves_a_quarter() {
     let zstd = size(Compression::Zstd, 5);
     assert!(4 * zstd <= 3 * lz4, "{zstd} against {lz4}");
 }
+
+#[test]
+fn the_estimate_of_hidden_data_includes_the_index_of_long_keys() {
+    let tree = SteppedTree::new(options());
+    let long_key = |number: u32| noise(number, 3_000);
+    tree.flush(|batch| (0..400).for_each(|it| batch.put(Cf::Default, &long_key(it), b"")));
+    tree.engine.compact().expect("compacts");
+    let whole = tree.engine.stats().file_bytes;
+    tree.flush(|batch| (0..40).for_each(|it| batch.delete(Cf::Default, &long_key(it))));
+    tree.settle();
+    let before = tree.engine.stats();
+    tree.engine.compact().expect("compacts");
+    let freed = before.file_bytes - tree.engine.stats().file_bytes;
+    assert!(freed > whole / 10, "{freed} of {whole}");
+    assert!(before.hidden_bytes > freed * 8 / 10, "{} for {freed}", before.hidden_bytes);
+}
