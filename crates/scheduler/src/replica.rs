@@ -121,7 +121,7 @@ pub fn load_unless_damaged<T>(
     let has_peers =
         || matches!(load_region(view, REGION), Ok(Some(it)) if it.region.peers.len() > 1);
     match load(view) {
-        Err(SchedulerOpenError::Engine(error)) if error.is_damage() && has_peers() => Ok(None),
+        Err(SchedulerOpenError::Engine(error)) if error.is_unreadable() && has_peers() => Ok(None),
         loaded => loaded.map(Some),
     }
 }

@@ -1,8 +1,8 @@
 //! Files that cannot be read, and the salvage of an engine without a second copy.
 //!
 //! ```text
-//! a read, a compaction or the scrub fails ─▶ record the unreadable keys ─▶ try them again and again
-//! they can be read again, or the caller has replaced them ─▶ copy the tables, if the file is bad
+//! a read, a compaction or the scrub fails ─▶ record the unreadable keys, and keep trying them
+//! they are readable again, or replaced    ─▶ copy the tables, if the file is still bad
 //! ```
 //!
 //! An I/O error, wrong bytes and a missing file are alike: each may pass, and may hit all replicas
@@ -139,7 +139,8 @@ impl Shared {
         listed.into_iter().filter_map(describe).collect()
     }
 
-    /// Does what can be done about the reported files. Returns false if some have to be tried again.
+    /// Does what can be done about the reported files. Returns false if some have to be tried
+    /// again.
     pub(crate) fn repair_files(&self) -> Result<bool> {
         let _alone = self.repair_lock.lock().ignore_poison();
         self.keep_and_repair()?;

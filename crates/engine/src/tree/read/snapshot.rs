@@ -60,20 +60,20 @@ impl TreeSnapshot {
         {
             return Ok(());
         }
-        Err(self.lost_error(lost.file))
+        Err(damaged(&self.view.store.path_of(lost.file), "some of its keys are lost"))
     }
 
-    fn lost_error(&self, file: u64) -> EngineError {
-        damaged(&self.view.store.path_of(file), "some of its keys cannot be read")
-    }
-
-    /// Reports the error of a read in a span, unless it is known to be unreadable there.
+    /// Reports the error of a read in a span. If that is known to be unreadable, the error is
+    /// damage whatever its cause.
     #[cold]
     fn on_error(&self, span: &KeySpan, error: EngineError) -> EngineError {
         let unreadable = &self.view.version.unreadable;
-        match unreadable_file(&error).filter(|file| unreadable.has_file(*file)) {
-            Some(file) if !unreadable.overlapping(span).is_empty() => self.lost_error(file),
-            _ => {
+        let is_known = unreadable_file(&error).is_some_and(|file| unreadable.has_file(file))
+            && !unreadable.overlapping(span).is_empty();
+        match error {
+            EngineError::Io { path, source, .. } if is_known => damaged(&path, &source.to_string()),
+            error if is_known => error,
+            error => {
                 self.view.store.reports.on_error(&error);
                 error
             }
