@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kiva_base::{Epoch, PeerId, RegionId};
-use kiva_raft::{Entries, EntryId, HardState, Index, LogWrite, Payload};
+use kiva_raft::{Entries, Entry, EntryId, HardState, Index, LogWrite, Payload};
 use smallvec::SmallVec;
 
 use crate::format::{self, EntryKind, RegionItem, RunSlot};
@@ -54,7 +54,7 @@ pub(crate) enum PayloadPart {
     Raw(Bytes),
 }
 
-/// Entry rewritten by GC. The body is empty if the entry was lost.
+/// Entry rewritten by GC or a repair. The body is empty if the entry was lost.
 pub(crate) struct RewrittenEntry {
     pub(crate) index: Index,
     pub(crate) slot: RunSlot,
@@ -203,20 +203,11 @@ impl LogBatch {
         format::encode_run(first.id(), entries.len(), &mut self.directory);
         let mut term = first.term;
         for entry in entries {
-            let (kind, (size, checksum)) = match &entry.payload {
-                Payload::Empty => (EntryKind::Empty, (0, 0)),
-                Payload::Command(bytes) => (EntryKind::Command, size_and_checksum(bytes)),
-                Payload::Membership(change) => {
-                    let mut body = Vec::new();
-                    codec::encode_change(change, &mut body);
-                    (EntryKind::Membership, size_and_checksum(&body))
-                }
-            };
-            let slot = RunSlot { term: entry.term, kind, size, checksum };
+            let slot = slot_of(entry);
             format::encode_slot(term, &slot, &mut self.directory);
             term = entry.term;
             self.slots.push((entry.index, slot));
-            self.payload_size += size as usize;
+            self.payload_size += slot.size as usize;
         }
         self.pieces.push(PayloadPart::Entries(entries.clone()));
     }
@@ -244,6 +235,27 @@ impl PayloadPart {
             }
         }
     }
+}
+
+impl RewrittenEntry {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        let body = codec::encode_payload(&entry.payload);
+        Self { index: entry.index, slot: slot_of(entry), body }
+    }
+}
+
+#[inline]
+fn slot_of(entry: &Entry) -> RunSlot {
+    let (kind, (size, checksum)) = match &entry.payload {
+        Payload::Empty => (EntryKind::Empty, (0, 0)),
+        Payload::Command(bytes) => (EntryKind::Command, size_and_checksum(bytes)),
+        Payload::Membership(change) => {
+            let mut body = Vec::new();
+            codec::encode_change(change, &mut body);
+            (EntryKind::Membership, size_and_checksum(&body))
+        }
+    };
+    RunSlot { term: entry.term, kind, size, checksum }
 }
 
 /// Returns size and checksum. A size that overflows is far above the limit of a batch, which is

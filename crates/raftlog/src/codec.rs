@@ -163,6 +163,19 @@ impl PayloadKind {
     }
 }
 
+/// Returns the bytes of a payload, which a command shares.
+pub fn encode_payload(payload: &Payload) -> Bytes {
+    match payload {
+        Payload::Empty => Bytes::new(),
+        Payload::Command(bytes) => bytes.clone(),
+        Payload::Membership(change) => {
+            let mut body = Vec::new();
+            encode_change(change, &mut body);
+            body.into()
+        }
+    }
+}
+
 /// Decodes a payload of this kind. A command shares the bytes of `body`.
 pub fn decode_payload(kind: PayloadKind, body: Bytes) -> Result<Payload, DecodeError> {
     match kind {

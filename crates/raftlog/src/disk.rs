@@ -31,6 +31,11 @@ pub trait Disk: Send + Sync {
     /// Opens a file. Any number of handles can read and write it.
     fn open(&self, name: &FileName, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
+    /// Reads from a file past the page cache, where the system can do that.
+    fn read_device(&self, name: &FileName, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.open(name, OpenMode::Existing)?.read_at(offset, buffer)
+    }
+
     /// Renames a file. Replaces an existing file of that name.
     fn rename(&self, from: &FileName, to: &FileName) -> io::Result<()>;
 

@@ -23,6 +23,8 @@ pub(crate) const TRAILER: usize = 24;
 pub(crate) const ALIGN: usize = 8;
 /// Size of the header of each directory in a footer, in bytes.
 pub(crate) const FOOTER_ENTRY: usize = 12;
+/// Size of the end of a chunk in the copy of a footer, in bytes.
+pub(crate) const CHUNK_END: usize = 28;
 
 const SEGMENT_MAGIC: &[u8; 7] = b"KIVALOG";
 const RECORD_MAGIC: [u8; 4] = *b"\xC5rec";
@@ -81,7 +83,8 @@ impl SegmentHeader {
         if bytes[..7] != *SEGMENT_MAGIC {
             return DecodedHeader::Bad;
         }
-        if bytes[7] > LOG_FORMAT {
+        // No checksum covers this byte, so no format will differ from ours in just one bit.
+        if bytes[7] > LOG_FORMAT && (bytes[7] ^ LOG_FORMAT).count_ones() > 1 {
             return DecodedHeader::Newer(bytes[7]);
         }
         if bytes[7] != LOG_FORMAT || crc32fast::hash(&bytes[12..]) != u32_at(bytes, 8) {
@@ -124,6 +127,12 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
+    /// Returns the size that these first bytes of a record state. Nothing has verified it.
+    pub(crate) fn claimed_size(head: &[u8]) -> Option<usize> {
+        let head = head.get(..RECORD_HEADER)?;
+        Some(aligned(RECORD_HEADER + u32_at(head, 8) as usize + u32_at(head, 12) as usize))
+    }
+
     /// Returns the size of the record in bytes, including padding.
     pub(crate) fn size(&self) -> usize {
         aligned(RECORD_HEADER + self.directory_size as usize + self.payload_size as usize)
@@ -215,6 +224,40 @@ impl Trailer {
     }
 }
 
+/// Last bytes of a chunk in the [copy of a footer](crate::footer_copy).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ChunkEnd {
+    /// Size and checksum of the footer entries before it.
+    pub(crate) size: u32,
+    pub(crate) checksum: u32,
+    /// Offset below which this chunk and the earlier ones list all records, which were durable.
+    pub(crate) upto: u32,
+    /// Incarnation of its writer. Later records have at least this one.
+    pub(crate) incarnation: u32,
+    /// See [`SegmentHeader::base`].
+    pub(crate) base: u64,
+}
+
+impl ChunkEnd {
+    /// Encodes it for this offset of a segment.
+    pub(crate) fn encode(&self, segment: u32, offset: u32) -> [u8; CHUNK_END] {
+        let mut bytes = [0; CHUNK_END];
+        let fields = [self.size, self.checksum, self.upto, self.incarnation];
+        bytes[4..20].copy_from_slice(fields.map(u32::to_le_bytes).as_flattened());
+        bytes[20..].copy_from_slice(&self.base.to_le_bytes());
+        let checksum = checksum_at(segment, offset, &bytes[4..]);
+        bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        bytes
+    }
+
+    /// Decodes the bytes at this offset of a segment.
+    pub(crate) fn decode(bytes: &[u8; CHUNK_END], segment: u32, offset: u32) -> Option<Self> {
+        let [size, checksum, upto, incarnation] = [4, 8, 12, 16].map(|at| u32_at(bytes, at));
+        let end = Self { size, checksum, upto, incarnation, base: u64_at(bytes, 20) };
+        (checksum_at(segment, offset, &bytes[4..]) == u32_at(bytes, 0)).then_some(end)
+    }
+}
+
 /// Appends the header of one record's directory to a footer.
 pub(crate) fn encode_footer_entry(
     offset: u32,
@@ -232,6 +275,12 @@ pub(crate) struct FooterEntry {
     pub(crate) offset: u32,
     pub(crate) payload_size: u32,
     pub(crate) directory: Bytes,
+}
+
+/// Returns the offset of the record in the first entry of a footer, and the size of that entry.
+pub(crate) fn peek_footer_entry(footer: &[u8]) -> Option<(u32, usize)> {
+    let head = footer.get(..FOOTER_ENTRY)?;
+    Some((u32_at(head, 0), FOOTER_ENTRY + u32_at(head, 4) as usize))
 }
 
 /// Decodes the first entry of a footer and removes it.

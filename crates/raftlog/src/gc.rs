@@ -5,7 +5,7 @@
 //! durable, together with a note that the segment is obsolete, the file is recycled or removed.
 //!
 //! A segment is rewritten if little of it is live, or if half of the log is garbage. Then a rewrite
-//! never costs more than it frees.
+//! never costs more than it frees. A damaged segment is freed whatever that costs.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -19,7 +19,7 @@ use kiva_raft::Index;
 use crate::batch::{LogBatch, RewrittenEntry, RewrittenState};
 use crate::index::IndexSlot;
 use crate::knobs::LOG_REWRITE_BYTES;
-use crate::limits::{LOG_REWRITE_READ_PARTS, SEGMENTS_PREPARED_MAX};
+use crate::limits::{HELD_SEGMENTS_MAX, LOG_REWRITE_READ_PARTS, SEGMENTS_PREPARED_MAX};
 use crate::reader::{read_at, verified_kind};
 use crate::segment::{self, Segment};
 use crate::shared::{LogCounters, RegionHandle, Shared};
@@ -53,6 +53,12 @@ impl Shared {
     pub(crate) fn gc(&self) -> Result<Option<GcStep>, LogWriteError> {
         let _alone = self.gc_lock.lock().ignore_poison();
         self.check()?;
+        self.retry_unreadable()?;
+        // Only into a prepared file, since a failure to make one would be final.
+        let is_last_damaged = self.writer().segment.number <= self.damaged_segment();
+        if is_last_damaged && !self.spares.lock().ignore_poison().ready.is_empty() {
+            self.switch_segment()?;
+        }
         if let Some(segment) = self.segment_to_free()
             && let Some(rewritten_bytes) = self.rewrite(&segment)?
         {
@@ -69,14 +75,30 @@ impl Shared {
         if self.writer().segment.number == oldest.number {
             return None;
         }
-        let used = |segment: &Segment| segment.used.load(Ordering::Relaxed);
+        let is_in_oldest = |(_, region): &(RegionId, RegionHandle)| {
+            region.lock().ignore_poison().unreadable_slots().any(|it| it.1.segment == oldest.number)
+        };
+        if self.damaged_regions().iter().any(is_in_oldest) && self.can_wait() {
+            return None;
+        }
         // Relative to the file size, not to the bytes written: a large batch that did not fit can
         // leave the segment nearly empty.
         let is_sparse = oldest.live() <= oldest.size / SPARSE;
-        let all_used: u64 = segments.iter().map(|segment| used(segment)).sum();
-        let all_live: u64 = segments.iter().map(|segment| segment.live()).sum();
+        let [all_used, all_live] = used_and_live(&segments);
         let is_mostly_dead = all_used >= 2 * all_live + 2 * self.options.segment_size;
-        (is_sparse || is_mostly_dead).then(|| Arc::clone(oldest))
+        let is_due = is_sparse || is_mostly_dead || oldest.number <= self.damaged_segment();
+        is_due.then(|| Arc::clone(oldest))
+    }
+
+    /// Returns the newest damaged segment, which may be gone; 0 for none.
+    pub(crate) fn damaged_segment(&self) -> u32 {
+        self.damage.lock().ignore_poison().segment
+    }
+
+    /// Returns true while there is space to keep the segment of an entry that cannot be read.
+    fn can_wait(&self) -> bool {
+        let [used, live] = used_and_live(&self.all_segments());
+        used < live + HELD_SEGMENTS_MAX * self.options.segment_size && !self.disk_space.is_low()
     }
 
     /// Rewrites the live data of a segment and syncs it. Returns the bytes of rewritten entries, or
@@ -136,10 +158,10 @@ impl Shared {
             let mut slots = slots.as_slice();
             loop {
                 let (chunk, rest) = slots.split_at(batch_len(slots));
-                let Some(moved) = self.reread(region, chunk, part) else { return Ok(None) };
+                let Some(moved) = self.reread(*id, region, chunk, part) else { return Ok(None) };
                 bytes += moved.iter().map(|moved| moved.body.len() as u64).sum::<u64>();
                 // Reading may have found new damage.
-                let damage = region.lock().ignore_poison().damage();
+                let damage = region.lock().ignore_poison().lasting_damage();
                 batch.rewrite(*id, RewrittenState { damage, ..state }, &moved);
                 if LOG_REWRITE_BYTES.is_reached(batch.size()) {
                     if let AppendOutcome::Stale = self.append(batch)? {
@@ -172,25 +194,33 @@ impl Shared {
         }
     }
 
-    /// Reads entries of one part. An entry that fails its checksum is marked as lost. Returns
-    /// `None` after an I/O error, which proves no loss: the segment stays.
+    /// Reads entries of one part. Returns `None` if one cannot be read and GC can wait for it.
+    /// Otherwise that one is marked as lost.
     fn reread(
         &self,
+        id: RegionId,
         region: &RegionHandle,
         slots: &[(Index, IndexSlot)],
         part: &SegmentPart<'_>,
     ) -> Option<Vec<RewrittenEntry>> {
-        let read = |(index, slot): &(Index, IndexSlot)| {
-            let body = if slot.is_lost() { Bytes::new() } else { part.read(slot)? };
-            let (slot, body) = if verified_kind(slot, &body).is_some() {
-                (*slot, body)
-            } else {
-                self.update_region(region, |region, delta| region.mark_lost(*index, slot, delta));
-                (slot.lost(), Bytes::new())
-            };
-            Some(RewrittenEntry { index: *index, slot: slot.run_slot(), body })
+        let read = |&(index, slot): &(Index, IndexSlot)| {
+            let rewritten =
+                |slot: IndexSlot, body| RewrittenEntry { index, slot: slot.run_slot(), body };
+            if slot.is_lost() {
+                return Some(rewritten(slot, Bytes::new()));
+            }
+            let cached = part.read(&slot).filter(|body| verified_kind(&slot, body).is_some());
+            if let Some(body) = cached.or_else(|| self.read_from_device(&slot)) {
+                return Some(rewritten(slot, body));
+            }
+            self.mark_unreadable(id, region, index, &slot);
+            (!self.can_wait()).then(|| {
+                self.update_region(region, |region, delta| region.mark_lost(index, &slot, delta));
+                rewritten(slot.lost(), Bytes::new())
+            })
         };
-        slots.iter().map(read).collect()
+        // All are read, so that they can be repaired together.
+        Vec::from_iter(slots.iter().map(read)).into_iter().collect()
     }
 
     /// Drops an obsolete segment. Concurrent readers notice that it is gone and retry.
@@ -198,8 +228,10 @@ impl Shared {
         self.segments.write().ignore_poison().remove(&segment.number);
         LogCounters::add(&self.counters.segments_dropped, 1);
         let mut spares = self.spares.lock().ignore_poison();
-        let is_wanted =
-            spares.ready.len() < SEGMENTS_PREPARED_MAX && segment.size == self.options.segment_size;
+        let is_wanted = spares.ready.len() < SEGMENTS_PREPARED_MAX
+            && segment.size == self.options.segment_size
+            // It may have a bad sector.
+            && segment.number > self.damaged_segment();
         let freed = if is_wanted {
             let number = spares.next;
             segment::recycle(&*self.disk, segment, number).map(|prepared| {
@@ -289,6 +321,11 @@ fn region_state(
     let slots = region.slots().filter(|(_, slot)| part.has(slot));
     let slots = slots.map(|(index, slot)| (index, *slot)).collect();
     (state, slots, region.must_rewrite_state(part.segment.number))
+}
+
+fn used_and_live(segments: &[Arc<Segment>]) -> [u64; 2] {
+    let used = segments.iter().map(|segment| segment.used.load(Ordering::Relaxed)).sum();
+    [used, segments.iter().map(|segment| segment.live()).sum()]
 }
 
 /// Returns how many slots fit into one rewritten batch, at least one.

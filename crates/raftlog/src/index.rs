@@ -1,6 +1,6 @@
 //! In-memory index of one region's log: entry locations, hard state and damage.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use kiva_raft::{EntryId, HardState, Index, Term};
 
@@ -123,7 +123,8 @@ pub(crate) struct PayloadCursor {
 /// Index of one region's log.
 ///
 /// Invariants:
-/// - `slots` has all entries after `start`, without gaps; an unreadable entry has a lost slot.
+/// - `slots` has all entries after `start`, without gaps; an entry whose bytes are gone has a lost
+///   slot.
 #[derive(Default, Debug)]
 pub(crate) struct RegionIndex {
     start: EntryId,
@@ -139,6 +140,8 @@ pub(crate) struct RegionIndex {
     /// Segment with the hard state; 0 if none was written.
     hard_state_segment: u32,
     damage: Option<Damage>,
+    /// Entries that could not be read from their slots. That may pass, so it is not logged.
+    unreadable: BTreeSet<Index>,
     /// Sequence number of the last item, see [`RegionItem::sequence`].
     pub(crate) sequence: u32,
     /// Number of times entries were removed from the end: by a reset, a conflicting append, or the
@@ -165,8 +168,32 @@ impl RegionIndex {
         }
     }
 
+    /// Returns the damage, with the entries that cannot be read at present.
     pub(crate) fn damage(&self) -> Option<Damage> {
+        let unreadable = self.unreadable.first();
+        let unreadable = unreadable.map(|index| Damage { index: *index, is_state_lost: false });
+        unreadable.into_iter().chain(self.damage).reduce(merged)
+    }
+
+    /// Returns the damage that a restart has to know of.
+    pub(crate) fn lasting_damage(&self) -> Option<Damage> {
         self.damage
+    }
+
+    pub(crate) fn is_unreadable(&self, index: Index) -> bool {
+        self.unreadable.contains(&index)
+    }
+
+    /// Returns the entries that cannot be read from their slots.
+    pub(crate) fn unreadable_slots(&self) -> impl Iterator<Item = (Index, IndexSlot)> {
+        self.unreadable.iter().filter_map(|index| Some((*index, *self.slot(*index)?)))
+    }
+
+    /// Returns the entries that cannot be read and whose terms are known, in order.
+    pub(crate) fn missing_entries(&self) -> BTreeSet<(Index, Term)> {
+        let lost = self.damage.iter().flat_map(|_| self.slots()).filter(|(_, it)| it.is_lost());
+        let all = lost.map(|(index, slot)| (index, *slot)).chain(self.unreadable_slots());
+        all.map(|(index, slot)| (index, slot.term)).filter(|it| it.1 != Term::ZERO).collect()
     }
 
     /// Returns whether the region has items and was not removed since.
@@ -314,7 +341,12 @@ impl RegionIndex {
                 delta.add(old.segment, -(old.weight() as i64));
             }
             delta.add(slot.segment, slot.weight() as i64);
+            let is_repaired = old.is_lost() && old.term == slot.term && !slot.is_lost();
             *old = slot;
+            self.unreadable.remove(&index);
+            if is_repaired {
+                self.find_first_lost();
+            }
         }
     }
 
@@ -324,6 +356,7 @@ impl RegionIndex {
         while self.slots.len() > kept {
             self.pop(Self::pop_back, delta);
         }
+        self.unreadable.retain(|unreadable| *unreadable < index);
         // Lost entries that are replaced are no longer missed. A lost vote still is.
         if self.damage.is_some_and(|damage| damage.index >= index && !damage.is_state_lost) {
             self.damage = None;
@@ -374,8 +407,9 @@ impl RegionIndex {
             }
         }
         self.start = start;
-        if self.damage.is_some_and(|damage| damage.index <= start.index && !damage.is_state_lost) {
-            self.damage = None;
+        self.unreadable.retain(|unreadable| *unreadable > start.index);
+        if self.damage.is_some_and(|damage| damage.index <= start.index) {
+            self.find_first_lost();
         }
     }
 
@@ -411,13 +445,25 @@ impl RegionIndex {
 
     /// Merges new damage into the known one.
     pub(crate) fn add_damage(&mut self, damage: Damage) {
-        self.damage = Some(match self.damage {
-            Some(known) => Damage {
-                index: known.index.min(damage.index),
-                is_state_lost: known.is_state_lost || damage.is_state_lost,
-            },
-            None => damage,
-        });
+        self.damage = self.damage.into_iter().chain([damage]).reduce(merged);
+    }
+
+    /// Derives the damage from the slots. A lost vote stays.
+    fn find_first_lost(&mut self) {
+        self.damage = self.damage.filter(|damage| damage.is_state_lost);
+        let lost = self.slots().find(|(_, slot)| slot.is_lost()).map(|(index, _)| index);
+        if let Some(index) = lost {
+            self.add_damage(Damage { index, is_state_lost: false });
+        }
+    }
+
+    /// Marks the entry at `index` as unreadable. Returns false if it has moved.
+    pub(crate) fn mark_unreadable(&mut self, index: Index, slot: &IndexSlot) -> bool {
+        let is_there = self.slot(index) == Some(slot);
+        if is_there {
+            self.unreadable.insert(index);
+        }
+        is_there
     }
 
     /// Marks the entry at `index` as lost, unless it has moved.
@@ -428,6 +474,7 @@ impl RegionIndex {
         if found == slot {
             *found = found.lost();
             delta.add(slot.segment, -i64::from(slot.size()));
+            self.unreadable.remove(&index);
             self.add_damage(Damage { index, is_state_lost: false });
         }
     }
@@ -470,11 +517,13 @@ impl RegionIndex {
             self.add_damage(Damage { index: Index(1), is_state_lost: true });
         }
         self.is_start_implied = false;
-        let lost = self.slots().find(|(_, slot)| slot.is_lost()).map(|(index, _)| index);
-        if let Some(index) = lost {
-            self.add_damage(Damage { index, is_state_lost: false });
-        }
+        self.find_first_lost();
     }
+}
+
+fn merged(one: Damage, other: Damage) -> Damage {
+    let is_state_lost = one.is_state_lost || other.is_state_lost;
+    Damage { index: one.index.min(other.index), is_state_lost }
 }
 
 /// Returns the next sequence number. Zero is skipped: it stands for an unknown region.

@@ -93,6 +93,8 @@ pub struct Inspection {
     /// Largest durable position stated in the log: bad bytes below it are damage, above it the torn
     /// end of a crash.
     pub known_durable: Position,
+    /// Position below which the directory of every record has a second copy.
+    pub copied: Position,
     /// Ranges between records that hold none.
     pub unreadable: Vec<UnreadableRange>,
 }
@@ -116,8 +118,9 @@ pub fn inspect(
         let bytes = used.bytes.take().unwrap_or_default();
         inspection.segments += 1;
         inspection.end = Position(used.base() + used.scan.end as u64);
+        inspection.copied = Position(used.base() + u64::from(used.footer_copy().extent.upto));
         inspection.known_durable =
-            inspection.known_durable.max(Position(used.base())).max(Position(used.scan.synced));
+            inspection.known_durable.max(inspection.copied).max(Position(used.scan.synced));
         for (start, end) in &used.scan.unreadable {
             let start = *start as u64;
             let end = Some(*end as u64);

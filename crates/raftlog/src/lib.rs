@@ -37,6 +37,11 @@
 //! all later records are dropped. [`Log::mark_durable`] records the position of the last sync when
 //! no later record does.
 //!
+//! **Repair.** Each directory has a second copy, in the footer or ahead of it, so the index and
+//! term of a damaged entry stay known. Such an entry is tried again and again, and any replica that
+//! has it can [replace](RegionLog::repair) it. [`Log::maintain`] scrubs the log, and frees damaged
+//! segments.
+//!
 //! **The first failure is final.** After a failed write or sync the state of the disk is unknown,
 //! so the log rejects all further writes. Reads continue.
 //!
@@ -47,6 +52,7 @@ mod batch;
 pub mod codec;
 pub mod disk;
 mod disk_space;
+mod footer_copy;
 mod format;
 mod gc;
 mod index;
@@ -56,7 +62,9 @@ pub mod knobs;
 pub mod limits;
 mod reader;
 mod recover;
+mod repair;
 mod scan;
+mod scrub;
 mod segment;
 mod shared;
 pub mod slow_store;
@@ -66,10 +74,11 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use kiva_base::{Epoch, PeerId, RegionId};
+use kiva_base::{Epoch, IgnorePoison, PeerId, RegionId};
 use kiva_raft::{EntryId, HardState, Index};
 
 pub use crate::batch::LogBatch;
@@ -150,7 +159,7 @@ pub struct RecoveredRegion {
 }
 
 /// Durable data that a region lost. Remembered by the log until the region is reset or removed, or,
-/// when only entries are lost, until they are replaced or compacted.
+/// when only entries are lost, until they are readable again, replaced or compacted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Damage {
     /// First lost entry; all later ones may be lost too. Reading it returns
@@ -238,6 +247,8 @@ pub struct LogStatus {
     pub segments_dropped: u64,
     /// Bytes of entries rewritten by GC since the log was opened.
     pub rewritten_bytes: u64,
+    /// Segments in which damage was found since the log was opened.
+    pub damaged_segments: u64,
     /// True after a failed write or sync; never reset.
     pub is_poisoned: bool,
 }
@@ -318,6 +329,30 @@ impl Log {
     /// of a torn end. Returns whether a record was written.
     pub fn mark_durable(&self) -> Result<bool, LogWriteError> {
         self.shared.mark_durable()
+    }
+
+    /// Does the work against damage that is due after this much time: copies the new directories,
+    /// scrubs a part of the log, tries unreadable entries again, and frees damaged segments. To be
+    /// called by a background thread about once a second. A scrub interval of zero means never.
+    pub fn maintain(
+        &self,
+        elapsed: Duration,
+        scrub_interval: Duration,
+    ) -> Result<(), LogWriteError> {
+        let shared = &self.shared;
+        // Under load the copy lags behind, and the footer follows soon.
+        let position = self.position();
+        while shared.copy_footer()? && self.position() == position {}
+        let interval = scrub_interval.min(limits::LOG_SCRUB_INTERVAL);
+        shared.scrub(&mut shared.gc_lock.lock().ignore_poison(), elapsed, interval);
+        let has_damaged = || shared.all_segments()[0].number <= shared.damaged_segment();
+        while has_damaged() && self.gc()?.is_some() {}
+        Ok(())
+    }
+
+    /// Returns the regions with [damage](RegionLog::damage), by id.
+    pub fn damaged_regions(&self) -> Vec<RegionId> {
+        self.shared.damaged_regions().into_iter().map(|(id, _)| id).collect()
     }
 
     /// Measures the free disk space. Returns whether [`is_disk_space_low`](Self::is_disk_space_low)

@@ -45,6 +45,20 @@ pub const LOG_REWRITE_BYTES: usize = 1024 * 1024;
 /// memory at a time, and each requires a scan of all regions.
 pub const LOG_REWRITE_READ_PARTS: usize = 16;
 
+/// Bytes of directories that are copied at once. Writers wait for as long.
+pub const FOOTER_CHUNK_BYTES_MAX: usize = 256 * 1024;
+
+/// Bytes that one step of the scrub reads, unless a record is larger.
+pub const LOG_SCRUB_STEP_BYTES: usize = 1024 * 1024;
+
+/// Longest time between the starts of two rounds of the scrub. A log is small, and the damage of
+/// all replicas would otherwise show at once, after a power failure.
+pub const LOG_SCRUB_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// Segments of garbage that may pile up behind an entry that cannot be read. Then GC goes on
+/// without it, and only another replica can bring it back.
+pub const HELD_SEGMENTS_MAX: u64 = 8;
+
 /// Disk space that writes and snapshots leave free, in percent. The scheduler adds no peers to a
 /// store with less; the log and compaction need it.
 pub const DISK_RESERVE_PERCENT: u64 = 5;

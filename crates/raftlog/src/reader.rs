@@ -8,12 +8,12 @@ use bytes::Bytes;
 use kiva_base::{IgnorePoison, RegionId};
 use kiva_raft::{Entries, Entry, EntryId, HardState, Index, LogError, Term};
 
-use crate::Damage;
 use crate::codec::{self, PayloadKind};
 use crate::format::EntryKind;
 use crate::index::{IndexSlot, RegionIndex};
 use crate::segment::Segment;
 use crate::shared::{RegionHandle, Shared};
+use crate::{Damage, LogWriteError};
 
 /// Largest gap between two payloads that are read at once, in bytes: costs about as much as another
 /// system call.
@@ -78,6 +78,19 @@ impl RegionLog {
         self.region.lock().ignore_poison().damage()
     }
 
+    /// Returns the entries after `after` that cannot be read, in order. Any replica with an entry
+    /// of the same index and term can [repair](Self::repair) one.
+    pub fn missing_entries(&self, after: Index) -> Vec<EntryId> {
+        let missing = self.region.lock().ignore_poison().missing_entries().into_iter();
+        missing.filter(|it| it.0 > after).map(|(index, term)| EntryId::new(term, index)).collect()
+    }
+
+    /// Writes and syncs those of these entries that are [missing](Self::missing_entries). Returns
+    /// their number. May wait for GC.
+    pub fn repair(&self, entries: &[Entry]) -> Result<usize, LogWriteError> {
+        self.shared.repair(self.id, &self.region, entries)
+    }
+
     /// Returns the term of the entry at `index`, from `first_index() - 1` to the last.
     pub fn term(&self, index: Index) -> Result<Term, LogError> {
         let region = self.region.lock().ignore_poison();
@@ -109,8 +122,8 @@ impl RegionLog {
             let wanted = plan_read(&self.region.lock().ignore_poison(), first, end, bytes_max)?;
             match self.read(&wanted, true) {
                 Ok(entries) => return Ok(entries.into()),
-                Err(UnreadableEntry { index, slot, is_there }) => {
-                    if self.is_lost(index, &slot, is_there) {
+                Err(UnreadableEntry { index, slot, .. }) => {
+                    if self.shared.mark_unreadable(self.id, &self.region, index, &slot) {
                         return Err(LogError::Damaged { index });
                     }
                     // The entry was moved or compacted during the read: retry.
@@ -134,19 +147,6 @@ impl RegionLog {
             // Records the damage.
             Err(_) => self.entries(first, end, bytes_max),
         }
-    }
-
-    /// Returns whether an unreadable entry should still be at its location. An entry with wrong
-    /// bytes is marked as lost; after a read error a retry may succeed.
-    fn is_lost(&self, index: Index, slot: &IndexSlot, is_there: bool) -> bool {
-        let mut is_lost = false;
-        self.shared.update_region(&self.region, |region, delta| {
-            is_lost = region.slot(index) == Some(slot);
-            if is_there {
-                region.mark_lost(index, slot, delta);
-            }
-        });
-        is_lost
     }
 
     /// Reads entries from disk, adjacent ones at once.
@@ -207,7 +207,13 @@ impl RegionLog {
             }
             is_there().then(|| read_at(&segment, start, size as usize)).flatten()
         });
-        let bytes = bytes.ok_or_else(|| unreadable(&chunk[0], false))?;
+        let Some(bytes) = bytes else {
+            // A bad sector costs only the entries in it.
+            let is_divisible = may_block && chunk.len() > 1;
+            let mut each =
+                is_divisible.then(|| chunk.chunks(1)).ok_or(unreadable(&chunk[0], false))?;
+            return each.try_for_each(|one| self.read_chunk(one, may_block, entries));
+        };
         for found in chunk {
             let (index, slot) = found;
             let at = (u64::from(slot.offset) - start) as usize;
@@ -256,10 +262,11 @@ fn plan_read(
     while index < end {
         let slot = region.slot(index).expect("it is not compacted, and not beyond the end");
         size += slot.size() as usize;
-        if !wanted.is_empty() && (size > bytes_max || slot.is_lost()) {
+        let is_missing = slot.is_lost() || region.is_unreadable(index);
+        if !wanted.is_empty() && (size > bytes_max || is_missing) {
             break;
         }
-        if slot.is_lost() {
+        if is_missing {
             return Err(LogError::Damaged { index });
         }
         wanted.push((index, *slot));

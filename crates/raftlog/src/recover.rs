@@ -2,7 +2,8 @@
 //!
 //! 1. Files are classified by their first bytes: in use, or prepared.
 //! 2. Full segments are read by their footers, the last one record by record. The durable positions
-//!    stated by the records decide which bad bytes are damage, and where the torn end begins.
+//!    stated by the records decide which bad bytes are damage, and where the torn end begins. The
+//!    [copy of its footer](crate::footer_copy) stands in for damaged directories.
 //! 3. Directories are replayed, oldest first.
 //! 4. Data above the durable position is written and synced again. It could be read, but after a
 //!    failed sync the page cache may show bytes that are not on the disk.
@@ -21,6 +22,7 @@ use kiva_base::map::SeededMap;
 use crate::batch::{LogBatch, RewrittenState};
 use crate::disk::{Disk, OpenMode};
 use crate::disk_space::DiskSpaceMonitor;
+use crate::footer_copy::{CopyExtent, FooterCopy};
 use crate::format::{
     self, DecodedHeader, DirectoryItem, DirectoryItems, RECORD_HEADER, SEGMENT_HEADER,
     SegmentHeader, TRAILER,
@@ -36,6 +38,12 @@ use crate::{
     Log, LogOpenError, LogWriteError, OpenedLog, Options, RecoveredRegion, UnreadableRange,
 };
 
+/// Unit in which a segment is read after an error: a page of the page cache.
+const SECTOR_BYTES: usize = 4096;
+
+/// Unreadable sectors of a segment beyond which the disk counts as away. Each may take seconds.
+const BAD_SECTORS_MAX: usize = 16;
+
 /// Segment file in use.
 pub(crate) struct SegmentFile {
     prepared: PreparedSegment,
@@ -44,6 +52,8 @@ pub(crate) struct SegmentFile {
     /// Contents of the file, if all of it was read.
     pub(crate) bytes: Option<Bytes>,
     pub(crate) scan: SegmentScan,
+    /// Offsets of the sectors that could not be read, and count as zeros, with the last error.
+    failed: Option<(Vec<usize>, io::Error)>,
 }
 
 /// Files in the log directory.
@@ -57,6 +67,7 @@ pub(crate) struct LogFiles {
 }
 
 /// Log as found on the disk.
+#[derive(Default)]
 struct RecoveredLog {
     used: BTreeMap<u32, SegmentFile>,
     /// All segments up to this one are dropped.
@@ -67,6 +78,10 @@ struct RecoveredLog {
     known_durable: u64,
     /// Damaged entries of the last segment.
     bad: Vec<CorruptEntry>,
+    /// Copy of the last segment's footer.
+    copy: CopyExtent,
+    /// True if some records are known only from it.
+    is_copy_used: bool,
 }
 
 /// Opens the log on `disk`.
@@ -78,7 +93,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
     files.set_ends()?;
     let unused = std::mem::take(&mut files.unused);
     let incomplete = std::mem::take(&mut files.incomplete);
-    let mut found = find_end(files);
+    let mut found = find_end(files)?;
     let gone: Vec<u32> = found.used.range(..=found.dropped).map(|(number, _)| *number).collect();
     for number in &gone {
         found.used.remove(number);
@@ -113,9 +128,10 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
         let header = SegmentHeader { number, base: 0, dropped: found.dropped };
         prepared.file.write_at(0, &header.encode())?;
         let scan = SegmentScan { end: SEGMENT_HEADER, ..SegmentScan::default() };
-        let used = SegmentFile { prepared, header: Some(header), bytes: None, scan };
+        let used = SegmentFile { prepared, header: Some(header), bytes: None, scan, failed: None };
         found.used.insert(number, used);
         found.end = SEGMENT_HEADER;
+        found.copy = CopyExtent::default();
     }
     let shared = build_shared(disk, options, spares, &found)?;
     let lost = replay(&shared, &found);
@@ -135,9 +151,15 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
             files.incomplete.push(number);
             continue;
         }
-        file.read_at(0, &mut head)?;
-        let prepared = PreparedSegment { number, file, size, is_new: false };
-        let header = match SegmentHeader::decode(&head) {
+        let decoded = file.read_at(0, &mut head).map(|()| SegmentHeader::decode(&head));
+        let copy_base = || FooterCopy::read(&*file, size, number).last.map(|it| it.base);
+        let is_begun = || {
+            format::may_be_record(&head[SEGMENT_HEADER..])
+                || copy_base().is_some()
+                || SegmentScan::footer(&*file, size, number).is_some()
+        };
+        let prepared = PreparedSegment { number, file: Arc::clone(&file), size, is_new: false };
+        let header = match decoded.unwrap_or(DecodedHeader::Bad) {
             DecodedHeader::Newer(format) => {
                 return Err(LogOpenError::NewerFormat { file: name, format });
             }
@@ -147,20 +169,24 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
                 files.unused.push(prepared);
                 continue;
             }
-            // Zeros before a record are a damaged header.
-            DecodedHeader::Zeros if !format::may_be_record(&head[SEGMENT_HEADER..]) => {
+            // Zeros in a segment with records are a damaged header.
+            DecodedHeader::Zeros if !is_begun() => {
                 files.unused.push(prepared);
                 continue;
             }
             DecodedHeader::Zeros | DecodedHeader::Bad => None,
         };
-        let footer = header.and_then(|_| SegmentScan::footer(&*prepared.file, size, number));
-        let mut used = SegmentFile { prepared, header, bytes: None, scan: SegmentScan::default() };
-        match footer {
+        let scan = SegmentScan::default();
+        let mut used = SegmentFile { prepared, header, bytes: None, scan, failed: None };
+        match SegmentScan::footer(&*file, size, number) {
             Some(scan) => used.scan = scan,
             None => used.read_records()?,
         }
+        used.scan.base = used.scan.base.or_else(copy_base);
         if header.is_none() && used.scan.base.is_none() {
+            if let Some((_, error)) = used.failed {
+                return Err(error.into());
+            }
             // The header was torn when the segment began, so nothing in it was durable.
             files.unused.push(used.prepared);
             continue;
@@ -176,12 +202,32 @@ impl SegmentFile {
         self.header.map(|header| header.base).or(self.scan.base).unwrap_or(0)
     }
 
+    pub(crate) fn footer_copy(&self) -> FooterCopy {
+        let PreparedSegment { number, file, size, .. } = &self.prepared;
+        FooterCopy::read(&**file, *size, *number)
+    }
+
     /// Scans all records.
     pub(crate) fn read_records(&mut self) -> io::Result<()> {
         let mut bytes = vec![0; self.prepared.size as usize];
-        self.prepared.file.read_at(0, &mut bytes)?;
+        let file = &self.prepared.file;
+        self.failed = None;
+        if file.read_at(0, &mut bytes).is_err() {
+            for (sector, at) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+                let Err(error) = file.read_at(at as u64, sector) else { continue };
+                sector.fill(0);
+                let mut failed = self.failed.take().map_or(Vec::new(), |(failed, _)| failed);
+                if failed.len() == BAD_SECTORS_MAX {
+                    return Err(error);
+                }
+                failed.push(at);
+                self.failed = Some((failed, error));
+            }
+        }
         let bytes = Bytes::from(bytes);
+        let base = self.scan.base;
         self.scan = SegmentScan::records(&bytes, self.prepared.number);
+        self.scan.base = self.scan.base.or(base);
         self.bytes = Some(bytes);
         Ok(())
     }
@@ -216,13 +262,37 @@ impl LogFiles {
     }
 }
 
-/// Finds the end of the log in the last segment.
-fn find_end(mut files: LogFiles) -> RecoveredLog {
+/// Finds the end of the log in the last segment. Fails if a read error may hide records: the disk
+/// may deliver them to the next start.
+fn find_end(mut files: LogFiles) -> io::Result<RecoveredLog> {
+    let mut found = RecoveredLog::default();
+    if let Some(last) = files.used.values_mut().next_back() {
+        let copy = last.footer_copy();
+        found.copy = copy.extent;
+        let bytes = last.bytes.clone().unwrap_or_default();
+        found.is_copy_used = last.scan.complete(&bytes, last.prepared.number, copy);
+    }
     let headers = files.used.values().filter_map(|used| used.header).map(|header| header.base);
     let records = files.used.values().map(|used| used.scan.synced);
     let known_durable = headers.chain(records).max().unwrap_or(0);
-    let mut found =
-        RecoveredLog { used: BTreeMap::new(), dropped: 0, end: 0, known_durable, bad: Vec::new() };
+    found.known_durable = known_durable;
+    let last_number = files.used.keys().next_back().copied();
+    for (number, used) in &mut files.used {
+        let scan = &used.scan;
+        let durable = known_durable.saturating_sub(used.base()) as usize;
+        // Zeros there would pass for the torn end of a crash.
+        let hides_end = |at: &usize| {
+            Some(*number) == last_number
+                && *at + SECTOR_BYTES > durable.min(scan.end)
+                && *at < scan.end + RECORD_HEADER
+        };
+        let hides_records = |(failed, _): &mut (Vec<usize>, _)| {
+            !scan.unreadable.is_empty() || failed.iter().any(hides_end)
+        };
+        if let Some((_, error)) = used.failed.take_if(hides_records) {
+            return Err(error);
+        }
+    }
     if let Some(last) = files.used.values_mut().next_back() {
         let bytes = last.bytes.clone().unwrap_or_default();
         let durable = known_durable.saturating_sub(last.base()) as usize;
@@ -268,7 +338,7 @@ fn find_end(mut files: LogFiles) -> RecoveredLog {
     });
     found.dropped = dropped.max().unwrap_or(0).max(headers);
     found.used = files.used;
-    found
+    Ok(found)
 }
 
 /// Builds the shared state, with an empty index.
@@ -286,6 +356,7 @@ fn build_shared(
     }
     // Writing goes on in the last segment, whose footer must list its earlier records too.
     let mut footer = Vec::new();
+    let mut copy = CopyExtent { footer_bytes: 0, ..found.copy };
     for record in last.scan.records.iter().filter(|record| !record.directory.is_empty()) {
         format::encode_footer_entry(
             record.offset as u32,
@@ -294,6 +365,9 @@ fn build_shared(
             &mut footer,
         );
         footer.extend_from_slice(&record.directory);
+        if record.offset < copy.upto as usize {
+            copy.footer_bytes = footer.len();
+        }
     }
     // New records overwrite a truncated tail only in part. With a higher number than all of its
     // records, the next scan knows that those after them are stale.
@@ -306,6 +380,7 @@ fn build_shared(
         zeros_end: 0,
         incarnation: incarnation + 1,
         footer,
+        copy,
         is_sealed: last.scan.is_sealed,
         known_durable: end,
         data_end: end,
@@ -323,7 +398,8 @@ fn build_shared(
         spares: Mutex::new(spares),
         store_items: Mutex::new(StoreItems::default()),
         dropped: AtomicU32::new(found.dropped),
-        gc_lock: Mutex::new(()),
+        gc_lock: Mutex::default(),
+        damage: Mutex::default(),
         poison: OnceLock::new(),
         counters: LogCounters::default(),
         disk_space: DiskSpaceMonitor::default(),
@@ -360,15 +436,16 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
     }
     for bad in &found.bad {
         let region = shared.region(bad.region);
-        shared.update_region(&region, |region, delta| {
-            let slot = region.slot(bad.index).copied();
-            // Unless a later record has replaced or moved the entry.
-            if let Some(slot) = slot
-                && (slot.segment, slot.offset) == (last, bad.offset)
-            {
-                region.mark_lost(bad.index, &slot, delta);
-            }
-        });
+        let slot = region.lock().ignore_poison().slot(bad.index).copied();
+        // Unless a later record has replaced or moved the entry.
+        if let Some(slot) = slot.filter(|slot| (slot.segment, slot.offset) == (last, bad.offset)) {
+            shared.mark_unreadable(bad.region, &region, bad.index, &slot);
+        }
+    }
+    let unsound = found.used.iter().filter(|(_, it)| it.header.is_none() || it.failed.is_some());
+    let unsound = unsound.map(|(number, _)| *number).chain(found.is_copy_used.then_some(last));
+    for number in unsound.chain(lost.iter().map(|range| range.segment)) {
+        shared.on_damaged_segment(number);
     }
     for (id, region) in shared.all_regions() {
         let mut region = region.lock().ignore_poison();
@@ -391,7 +468,7 @@ fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWr
         }
         // The evidence goes away with its segment, or when it is overwritten. A second restart must
         // still know.
-        if let Some(damage) = region.damage() {
+        if let Some(damage) = region.lasting_damage() {
             let damage = Some(damage);
             let truncations = region.truncations;
             let state =
@@ -436,6 +513,7 @@ fn opened_log(shared: Arc<Shared>, lost: Vec<UnreadableRange>) -> OpenedLog {
         regions.insert(id, recovered_region(&region));
         damage.extend(region.damage().map(|damage| (id, damage)));
     }
+    shared.damage.lock().ignore_poison().regions.extend(damage.keys());
     let store_items = shared.store_items.lock().ignore_poison();
     let ident = store_items.ident.as_ref().map(|(ident, _)| ident.clone());
     let tombstones = &store_items.tombstones;

@@ -5,9 +5,10 @@ use kiva_base::RegionId;
 use kiva_raft::Index;
 
 use crate::disk::DiskFile;
+use crate::footer_copy::FooterCopy;
 use crate::format::{
-    self, ALIGN, DirectoryItem, DirectoryItems, RECORD_HEADER, RecordHeader, RecordKind,
-    SEGMENT_HEADER, TRAILER, Trailer,
+    self, ALIGN, DirectoryItem, DirectoryItems, FooterEntry, RECORD_HEADER, RecordHeader,
+    RecordKind, SEGMENT_HEADER, TRAILER, Trailer,
 };
 use crate::indexing;
 use crate::writer::footer_size;
@@ -23,6 +24,25 @@ pub(crate) struct ScannedRecord {
 }
 
 impl ScannedRecord {
+    /// Decodes the entries of a footer; `None` if one is invalid.
+    pub(crate) fn all_of_footer(mut footer: Bytes) -> Option<Vec<Self>> {
+        let mut records = Vec::new();
+        while !footer.is_empty() {
+            let FooterEntry { offset, payload_size, directory } =
+                format::decode_footer_entry(&mut footer)?;
+            indexing::is_valid(&directory, payload_size).then_some(())?;
+            records.push(Self { offset: offset as usize, header: None, directory, payload_size });
+        }
+        Some(records)
+    }
+
+    /// Returns the record with a verified header at an offset.
+    pub(crate) fn at(bytes: &Bytes, offset: usize, header: RecordHeader) -> Self {
+        let start = offset + RECORD_HEADER;
+        let directory = bytes.slice(start..start + header.directory_size as usize);
+        Self { offset, header: Some(header), directory, payload_size: header.payload_size }
+    }
+
     /// Returns the offset of the payloads in the segment.
     pub(crate) fn payload_at(&self) -> usize {
         self.offset + RECORD_HEADER + self.directory.len()
@@ -59,38 +79,43 @@ impl SegmentScan {
         let offset = trailer.footer as usize;
         let header = RecordHeader::decode(&bytes, segment, offset)?;
         let end = RECORD_HEADER + header.directory_size as usize;
-        let mut footer = Bytes::from(bytes).slice(RECORD_HEADER..end);
-        let mut scan = Self {
+        (header.kind == RecordKind::Footer).then_some(())?;
+        Some(Self {
+            records: ScannedRecord::all_of_footer(Bytes::from(bytes).slice(RECORD_HEADER..end))?,
+            unreadable: Vec::new(),
             end: offset + header.size(),
             is_sealed: true,
             incarnation: header.incarnation,
             synced: header.synced,
             base: header.position.checked_sub(offset as u64),
-            ..Self::default()
-        };
-        if header.kind != RecordKind::Footer {
-            return None;
+        })
+    }
+
+    /// Takes the first records from the copy of the footer if some cannot be read. Returns true
+    /// then.
+    pub(crate) fn complete(&mut self, bytes: &Bytes, segment: u32, copy: FooterCopy) -> bool {
+        let Some(last) = copy.last else { return false };
+        let upto = last.upto as usize;
+        let is_needed = self.unreadable.first().map_or(self.end, |range| range.0) < upto;
+        if is_needed {
+            let rest = Self::records_from(bytes, segment, upto, last.incarnation);
+            let records = copy.records.into_iter().chain(rest.records).collect();
+            *self = Self { records, ..rest };
         }
-        while !footer.is_empty() {
-            let entry = format::decode_footer_entry(&mut footer)?;
-            if !indexing::is_valid(&entry.directory, entry.payload_size) {
-                return None;
-            }
-            scan.records.push(ScannedRecord {
-                offset: entry.offset as usize,
-                header: None,
-                directory: entry.directory,
-                payload_size: entry.payload_size,
-            });
-        }
-        Some(scan)
+        self.base = Some(last.base);
+        self.synced = self.synced.max(last.base.saturating_add(upto as u64));
+        self.incarnation = self.incarnation.max(last.incarnation);
+        is_needed
     }
 
     /// Scans a segment record by record, and searches for the next valid one after a bad one.
     pub(crate) fn records(bytes: &Bytes, segment: u32) -> Self {
-        let mut scan = Self { end: SEGMENT_HEADER, ..Self::default() };
-        let mut newest = 0;
-        let mut offset = SEGMENT_HEADER;
+        Self::records_from(bytes, segment, SEGMENT_HEADER, 0)
+    }
+
+    /// Does the same from an offset, before which there are records of the incarnation `newest`.
+    fn records_from(bytes: &Bytes, segment: u32, mut offset: usize, mut newest: u32) -> Self {
+        let mut scan = Self { end: offset, ..Self::default() };
         while offset + RECORD_HEADER <= bytes.len() {
             // The scan goes on after bad bytes: only a later record can tell if they were durable
             // once.
@@ -101,13 +126,12 @@ impl SegmentScan {
             // Records of a truncated tail still state correct durable positions.
             scan.synced = scan.synced.max(header.synced);
             scan.incarnation = scan.incarnation.max(header.incarnation);
-            let directory = offset + RECORD_HEADER;
-            let directory = bytes.slice(directory..directory + header.directory_size as usize);
+            let record = ScannedRecord::at(bytes, offset, header);
             let is_batch = header.kind == RecordKind::Batch;
             // An older incarnation after a newer one is the rest of a truncated tail, and must not
             // come back.
             if header.incarnation < newest
-                || (is_batch && !indexing::is_valid(&directory, header.payload_size))
+                || (is_batch && !indexing::is_valid(&record.directory, header.payload_size))
             {
                 offset += ALIGN;
                 continue;
@@ -121,14 +145,7 @@ impl SegmentScan {
             scan.end = offset;
             scan.is_sealed = !is_batch;
             if is_batch {
-                let offset = offset - header.size();
-                let payload_size = header.payload_size;
-                scan.records.push(ScannedRecord {
-                    offset,
-                    header: Some(header),
-                    directory,
-                    payload_size,
-                });
+                scan.records.push(record);
             } else {
                 break;
             }

@@ -14,6 +14,8 @@ use crate::disk::Disk;
 use crate::disk_space::DiskSpaceMonitor;
 use crate::index::{LiveBytesDelta, RegionIndex};
 use crate::limits::SYNCS_MAX;
+use crate::repair::KnownDamage;
+use crate::scrub::LogScrub;
 use crate::segment::{Segment, SpareSegments};
 use crate::slow_store::SlowStoreDetector;
 use crate::writer::SegmentWriter;
@@ -25,8 +27,8 @@ pub(crate) type RegionHandle = Arc<Mutex<RegionIndex>>;
 
 /// State shared by all handles of a log.
 ///
-/// Lock order: `gc_lock`, `writer`, `spares`, then any one of the others. Only the first three are
-/// held during I/O.
+/// Lock order: `gc_lock`, `writer`, `spares`, `damage`, then any one of the others. Only the first
+/// three are held during I/O.
 pub(crate) struct Shared {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) options: Options,
@@ -46,8 +48,9 @@ pub(crate) struct Shared {
     pub(crate) store_items: Mutex<StoreItems>,
     /// All segments up to this one are dropped.
     pub(crate) dropped: AtomicU32,
-    /// Held during GC.
-    pub(crate) gc_lock: Mutex<()>,
+    /// Held during GC, the scrub and repairs.
+    pub(crate) gc_lock: Mutex<LogScrub>,
+    pub(crate) damage: Mutex<KnownDamage>,
     /// First failure.
     pub(crate) poison: OnceLock<Arc<io::Error>>,
     pub(crate) counters: LogCounters,
@@ -206,6 +209,7 @@ impl Shared {
             disk_reads: get(&self.counters.disk_reads),
             segments_dropped: get(&self.counters.segments_dropped),
             rewritten_bytes: get(&self.counters.rewritten_bytes),
+            damaged_segments: self.damage.lock().ignore_poison().segments_total,
             is_poisoned: self.poison.get().is_some(),
         }
     }

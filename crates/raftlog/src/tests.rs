@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod inspecting;
 mod model;
+mod repair;
 mod scenarios;
 mod writing;
 

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::batch::{BatchItem, LogBatch};
 use crate::disk::DiskFile;
+use crate::footer_copy::CopyExtent;
 use crate::format::{
     self, FOOTER_ENTRY, RECORD_HEADER, RecordHeader, RecordKind, SEGMENT_HEADER, SegmentHeader,
     Trailer,
@@ -39,6 +40,8 @@ pub(crate) struct SegmentWriter {
     pub(crate) incarnation: u32,
     /// Contents of the segment's footer so far.
     pub(crate) footer: Vec<u8>,
+    /// Part of it that is on the disk already.
+    pub(crate) copy: CopyExtent,
     /// True once the segment has its footer.
     pub(crate) is_sealed: bool,
     /// Durable position stated by the last record.
@@ -68,7 +71,8 @@ impl SegmentWriter {
     /// size, and for the footer after it.
     fn fits(&self, size: usize, directory: usize) -> bool {
         let footer = footer_size(self.footer.len() + FOOTER_ENTRY + directory);
-        let end = self.offset + (size + footer) as u64;
+        // Records stay clear of the copy, which is larger after many small chunks.
+        let end = self.offset + size as u64 + self.copy.size.max(footer as u64);
         !self.is_sealed && end <= self.segment.trailer()
     }
 
@@ -84,7 +88,7 @@ impl SegmentWriter {
         if !self.segment.is_new || end <= self.zeros_end || size > step / ZERO_FILL_RECORDS_MIN {
             return None;
         }
-        self.zeros_end = (end + step).min(self.segment.trailer());
+        self.zeros_end = (end + step).min(self.segment.trailer() - self.copy.size).max(end);
         Some(&ZEROS[..(self.zeros_end - end) as usize])
     }
 
@@ -273,6 +277,12 @@ impl Shared {
         self.write_record(writer, &[], None).map(Position)
     }
 
+    /// Ends the segment that is being written, and begins the next one.
+    pub(crate) fn switch_segment(&self) -> Result<(), LogWriteError> {
+        self.seal(&mut self.writer())?;
+        self.write_mark().map(drop)
+    }
+
     /// Switches to the next segment if the record does not fit into this one.
     fn ensure_space(
         &self,
@@ -301,6 +311,7 @@ impl Shared {
         writer.offset = SEGMENT_HEADER as u64;
         writer.zeros_end = 0;
         writer.footer.clear();
+        writer.copy = CopyExtent::default();
         writer.is_sealed = false;
         Ok(())
     }
@@ -350,13 +361,18 @@ impl Shared {
             .sample(self.writer.lock().expect("a panic during a log write stops the store"))
     }
 
-    fn write_at(&self, segment: &Segment, offset: u64, bytes: &[u8]) -> Result<(), LogWriteError> {
+    pub(crate) fn write_at(
+        &self,
+        segment: &Segment,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), LogWriteError> {
         segment.file.write_at(offset, bytes).map_err(|error| self.fail(error))?;
         LogCounters::add(&self.counters.written_bytes, bytes.len() as u64);
         Ok(())
     }
 
-    fn sync_file(&self, file: &dyn DiskFile) -> Result<(), LogWriteError> {
+    pub(crate) fn sync_file(&self, file: &dyn DiskFile) -> Result<(), LogWriteError> {
         LogCounters::add(&self.counters.syncs, 1);
         file.sync().map_err(|error| self.fail(error))?;
         // A concurrent sync may have failed meanwhile.

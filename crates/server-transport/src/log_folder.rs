@@ -135,6 +135,10 @@ impl Disk for SeparateLogDisk {
         self.log.open(name, mode)
     }
 
+    fn read_device(&self, name: &FileName, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.log.read_device(name, offset, buffer)
+    }
+
     fn rename(&self, from: &FileName, to: &FileName) -> io::Result<()> {
         self.log.rename(from, to)
     }

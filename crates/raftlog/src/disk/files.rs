@@ -19,7 +19,7 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 
-use kiva_durable::Audience;
+use kiva_durable::{Audience, DeviceFile};
 
 use super::runtime::pause;
 use super::{Disk, DiskCounters, DiskFile, FileName, OpenMode, Space};
@@ -124,6 +124,12 @@ impl Disk for FileDisk {
         options.read(true).write(!self.is_read_only).create_new(mode == OpenMode::New);
         let file = options.open(&path).map_err(|error| with_path("open", &path, error))?;
         Ok(Arc::new(SystemFile { file, path, directory: Arc::clone(&self.directory) }))
+    }
+
+    fn read_device(&self, name: &FileName, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let path = self.path_of(name);
+        let read = DeviceFile::open(&path).and_then(|file| file.read_exact_at(buffer, offset));
+        read.map_err(|error| with_path("read", &path, error))
     }
 
     fn rename(&self, from: &FileName, to: &FileName) -> io::Result<()> {

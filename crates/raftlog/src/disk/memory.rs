@@ -21,6 +21,7 @@ mod contents;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -99,6 +100,8 @@ type Names = BTreeMap<FileName, u64>;
 #[derive(Default)]
 struct FileNode {
     contents: FileContents,
+    /// Bytes whose reads fail, also after a crash.
+    bad_sector: Range<u64>,
     handles: usize,
     /// Number of failed syncs.
     failures: u64,
@@ -151,7 +154,8 @@ impl MemoryDisk {
         };
         for number in names.values() {
             let contents = state.files[number].contents.crash(&mut draw);
-            found.files.insert(*number, FileNode { contents, ..FileNode::default() });
+            let bad_sector = state.files[number].bad_sector.clone();
+            found.files.insert(*number, FileNode { contents, bad_sector, ..FileNode::default() });
         }
         Self { shared: Arc::new(Mutex::new(found)) }
     }
@@ -230,6 +234,16 @@ impl MemoryDisk {
         let size = contents.size();
         assert!(offset < size, "{name} has {size} bytes, there is none at {offset}");
         contents.flip_bit(offset, bit);
+    }
+
+    /// Makes the reads of these bytes of a file fail, and of no others.
+    ///
+    /// # Panics
+    /// If the file does not exist.
+    pub fn set_bad_sector(&self, name: &FileName, bytes: Range<u64>) {
+        let state = &mut *self.lock();
+        let number = state.names.get(name).unwrap_or_else(|| panic!("there is no {name}"));
+        state.files.get_mut(number).expect("a name has its file").bad_sector = bytes;
     }
 
     /// Returns the counters since the disk was created.
@@ -413,7 +427,10 @@ impl DiskFile for MemoryFile {
             InjectedFault::Crash => return Err(crashed()),
         }
         state.read_size_max = state.read_size_max.max(buffer.len());
-        if state.contents(self.number).read(offset, buffer) {
+        let bad = &state.files[&self.number].bad_sector;
+        if bad.start.max(offset) < bad.end.min(offset.saturating_add(buffer.len() as u64)) {
+            Err(injected_error())
+        } else if state.contents(self.number).read(offset, buffer) {
             Ok(())
         } else {
             let what = format!("no {} bytes at {offset}", buffer.len());

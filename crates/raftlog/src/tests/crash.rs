@@ -25,6 +25,7 @@ fn workload() -> Vec<Op> {
         workload.push(Op::Compact(1, 90));
         workload.push(Op::Compact(2, 50));
         workload.push(Op::Gc(2));
+        workload.extend((iteration % 2 == 1).then_some(Op::Mark));
         if iteration == 3 {
             workload.push(Op::Write(vec![Part::Remove(2), Part::Reset(3, 4)]));
             workload.push(Op::Sync);

@@ -342,7 +342,7 @@ fn every_flipped_bit_is_detected() {
 }
 
 #[test]
-fn a_transient_read_error_is_not_damage() {
+fn a_transient_read_error_is_damage_until_the_next_attempt() {
     let disk = MemoryDisk::new();
     let log = open(&disk).log;
     append(&log, 1, &entries(1, 1..4, 1500));
@@ -350,8 +350,9 @@ fn a_transient_read_error_is_not_damage() {
     let read = || log.region(region(1)).entries(Index(1), Index(2), usize::MAX);
     disk.fail_next(DiskOperation::Read);
     assert_eq!(read(), Err(LogError::Damaged { index: Index(1) }));
-    assert_eq!(log.region(region(1)).damage(), None);
-    assert_eq!(read(), Ok(entries(1, 1..2, 1500)));
+    assert_eq!(log.damaged_regions(), [region(1)]);
+    collect_all(&log);
+    assert_eq!((log.damaged_regions(), read()), (vec![], Ok(entries(1, 1..2, 1500))));
     // GC does not turn a read error into damage either.
     log.compact(region(1), Index(3));
     for index in 6..20 {

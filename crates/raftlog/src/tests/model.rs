@@ -2,6 +2,7 @@
 //! went through, and never one before the last sync.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Epoch, PeerId, RegionId};
@@ -49,6 +50,7 @@ pub(super) enum Op {
     /// Writes one batch.
     Write(Vec<Part>),
     Sync,
+    /// Marks the log, copies its directories, and scrubs a part.
     Mark,
     /// Syncs, then compacts this region to the given percentage of its entries.
     Compact(u64, u64),
@@ -128,6 +130,8 @@ impl CheckedLog {
             Op::Sync => self.sync()?,
             Op::Mark => {
                 self.log().mark_durable()?;
+                self.log().maintain(Duration::MAX, Duration::MAX)?;
+                assert_eq!(self.log().status().damaged_segments, 0, "the scrub finds nothing");
             }
             Op::Compact(of, percent) => {
                 self.sync()?;

@@ -1,0 +1,175 @@
+//! Damage that costs nothing: the second copy of directories, the scrub, and repaired entries.
+
+use std::time::Duration;
+
+use kiva_raft::{Entry, Index};
+
+use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, open, region, write};
+use crate::disk::{Disk, MemoryDisk, OpenMode};
+use crate::limits::{HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
+use crate::segment::file_name;
+use crate::{Log, LogBatch, Options, inspect};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Writes entries of region 1 and a single vote of region 2, with the upkeep of an idle store.
+fn fill(log: &Log, count: u64, size: usize) {
+    let mut batch = LogBatch::new();
+    batch.save_hard_state(region(2), hard_state(9, 3, 0));
+    write(log, &batch);
+    for index in 1..=count {
+        append(log, 1, &entries(1, index..index + 1, size));
+        if index % 2 == 0 || index == count {
+            log.mark_durable().expect("marks");
+            log.maintain(SECOND, Duration::ZERO).expect("copies");
+        }
+    }
+}
+
+/// Returns the offset of the payload of an entry of region 1 in the first segment.
+fn payload_at(disk: &MemoryDisk, index: u64) -> u64 {
+    let file = disk.open(&file_name(1), OpenMode::Existing).expect("is there");
+    let mut bytes = vec![0; file.size().expect("has a size") as usize];
+    file.read_at(0, &mut bytes).expect("reads");
+    let start = format!("1/{index};1/{index};");
+    bytes.windows(start.len()).position(|it| it == start.as_bytes()).expect("is written") as u64
+}
+
+/// Runs the upkeep for a round of the scrub.
+fn scrub(log: &Log) {
+    for _ in 0..20 {
+        log.maintain(SECOND, Duration::MAX).expect("works");
+    }
+}
+
+fn originals(count: u64, size: usize) -> Vec<Entry> {
+    entries(1, 1..count + 1, size).to_vec()
+}
+
+#[test]
+fn no_single_bit_costs_a_vote_or_more_than_one_entry() {
+    let disk = MemoryDisk::new();
+    fill(&open(&disk).log, 12, 400);
+    let disk = crash(&disk);
+    assert_eq!(disk.list().expect("lists").len(), 2, "one segment has a footer, and one has none");
+    let mut repaired = 0;
+    for (segment, offset) in (1..=2).flat_map(|it| (0..SMALL.segment_size).map(move |at| (it, at)))
+    {
+        let disk = crash(&disk);
+        disk.flip_bit(&file_name(segment), offset, (offset % 8) as u8);
+        let place = format!("byte {offset} of segment {segment}");
+        let opened = open(&disk);
+        assert_eq!(opened.unreadable, [], "{place}");
+        assert!(opened.damage.values().all(|it| !it.is_state_lost), "{place}");
+        assert_eq!(opened.regions[&region(2)].hard_state, hard_state(9, 3, 0), "{place}");
+        scrub(&opened.log);
+        let own = opened.log.region(region(1));
+        let missing = own.missing_entries(Index::ZERO).len();
+        assert!(missing <= 1, "{place}");
+        assert_eq!(own.repair(&originals(12, 400)).expect("writes"), missing, "{place}");
+        repaired += missing;
+        scrub(&opened.log);
+        let disk = crash(&disk);
+        let found = inspect(&disk, &mut |_| ()).expect("reads");
+        assert_eq!((found.corrupt_entries, found.unreadable), (0, vec![]), "{place} is gone");
+        assert_eq!(all(&open(&disk).log, 1), originals(12, 400), "{place}");
+    }
+    assert_eq!(repaired, 12 * 400);
+}
+
+#[test]
+fn a_first_sector_of_zeros_does_not_make_a_segment_unused() {
+    let disk = MemoryDisk::new();
+    fill(&open(&disk).log, 4, 400);
+    let disk = crash(&disk);
+    let file = disk.open(&file_name(1), OpenMode::Existing).expect("is there");
+    file.write_at(0, &[0; 512]).expect("writes");
+    let opened = open(&disk);
+    assert_eq!(opened.regions[&region(2)].hard_state, hard_state(9, 3, 0));
+    assert_eq!(opened.log.region(region(1)).missing_entries(Index::ZERO), [id(1, 1)]);
+}
+
+#[test]
+fn a_bad_sector_costs_its_entries_unless_it_may_hide_the_end_of_the_log() {
+    let options = Options { segment_size: 64 * 1024 };
+    let disk = MemoryDisk::new();
+    fill(&super::open_with(&disk, options).log, 20, 1_000);
+    let disk = crash(&disk);
+    let end = inspect(&disk, &mut |_| ()).expect("reads").end.0;
+    for sector in (0..options.segment_size).step_by(4096) {
+        let disk = crash(&disk);
+        disk.set_bad_sector(&file_name(1), sector..sector + 4096);
+        let opened = Log::open(std::sync::Arc::new(disk.clone()), options);
+        assert_eq!(opened.is_err(), (sector..sector + 4096).contains(&end), "at {sector}");
+        let Ok(opened) = opened else { continue };
+        let own = opened.log.region(region(1));
+        assert!(own.repair(&originals(20, 1_000)).expect("writes") <= 5, "at {sector}");
+        scrub(&opened.log);
+        assert_eq!(all(&opened.log, 1), originals(20, 1_000), "at {sector}");
+        assert!(!disk.list().expect("lists").contains(&file_name(1)), "at {sector}");
+        assert_eq!(open(&crash(&disk)).log.status().damaged_segments, 0, "it is not recycled");
+    }
+}
+
+#[test]
+fn the_scrub_heals_directories_and_finds_entries_in_records_of_any_size() {
+    for (size, is_directory) in [(100, true), (100, false), (LOG_SCRUB_STEP_BYTES + 9, false)] {
+        let disk = MemoryDisk::new();
+        let log = super::open_with(&disk, Options { segment_size: 8 << 20 }).log;
+        fill(&log, 3, size);
+        scrub(&log);
+        assert_eq!(log.status().damaged_segments, 0);
+        let payload = payload_at(&disk, 3);
+        disk.flip_bit(&file_name(1), if is_directory { payload - 1 } else { payload + 90 }, 0);
+        scrub(&log);
+        assert_eq!(log.status().damaged_segments, 0, "no round is due");
+        log.maintain(Duration::MAX, Duration::MAX).expect("works");
+        scrub(&log);
+        let missing = log.region(region(1)).missing_entries(Index::ZERO);
+        assert_eq!(missing, Vec::from_iter((!is_directory).then_some(id(1, 3))));
+        assert_eq!(log.status().segments_dropped, u64::from(is_directory));
+    }
+}
+
+#[test]
+fn an_entry_with_wrong_bytes_returns_with_the_right_ones_also_after_a_restart() {
+    let disk = MemoryDisk::new();
+    fill(&open(&disk).log, 4, 100);
+    let disk = crash(&disk);
+    let payload = payload_at(&disk, 2);
+    disk.flip_bit(&file_name(1), payload, 0);
+    scrub(&open(&disk).log);
+    let disk = crash(&disk);
+    let log = open(&disk).log;
+    scrub(&log);
+    assert_eq!(log.damaged_regions(), [region(1)]);
+    disk.flip_bit(&file_name(1), payload, 0);
+    log.maintain(SECOND, Duration::ZERO).expect("works");
+    assert_eq!((log.damaged_regions(), all(&log, 1)), (vec![], originals(4, 100)));
+}
+
+#[test]
+fn only_the_same_entry_repairs_one_that_gc_has_gone_on_without() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    fill(&log, 4, 100);
+    for index in [2, 3] {
+        disk.flip_bit(&file_name(1), payload_at(&disk, index), 0);
+    }
+    for index in 1..4 * HELD_SEGMENTS_MAX {
+        append(&log, 3, &entries(1, index..index + 1, 1_500));
+        log.compact(region(3), Index(index));
+        collect_all(&log);
+        assert!(log.status().segments <= HELD_SEGMENTS_MAX + 4, "the log stays bounded");
+    }
+    assert!(log.status().segments_dropped > 0);
+    let disk = crash(&disk);
+    let log = open(&disk).log;
+    let own = log.region(region(1));
+    assert_eq!(own.repair(&entries(2, 1..5, 100)).expect("works"), 0, "another term");
+    assert_eq!(own.repair(&entries(1, 2..3, 100)).expect("works"), 1);
+    assert_eq!(own.missing_entries(Index::ZERO), [id(1, 3)]);
+    assert_eq!(own.repair(&originals(4, 100)).expect("works"), 1);
+    let opened = open(&crash(&disk));
+    assert_eq!((opened.damage.len(), all(&opened.log, 1)), (0, originals(4, 100)));
+}
