@@ -19,7 +19,7 @@ impl ClusterVersion {
     /// Last version whose binaries neither record nor report a version.
     pub const UNRECORDED: Self = Self(2);
     /// Version of this binary, and of a cluster that it creates.
-    pub const CURRENT: Self = Self(6);
+    pub const CURRENT: Self = Self(7);
 
     /// Reads the number of a message, where zero means that the sender is too old to have one.
     pub fn new(number: u32) -> Option<Self> {
@@ -95,6 +95,8 @@ pub enum Feature {
     RangeRepair,
     /// Waits for reservations in the reports to the deadlock detector.
     ReservationWaits,
+    /// Messages by which a replica fetches the log entries that it cannot read from the others.
+    EntryRepair,
 }
 
 impl Feature {
@@ -123,6 +125,7 @@ impl Feature {
         Self::LeaderHandover,
         Self::RangeRepair,
         Self::ReservationWaits,
+        Self::EntryRepair,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -160,6 +163,7 @@ impl Feature {
             Self::LeaderHandover => (6, "leader-handover"),
             Self::RangeRepair => (6, "range-repair"),
             Self::ReservationWaits => (6, "reservation-waits"),
+            Self::EntryRepair => (7, "entry-repair"),
         };
         (ClusterVersion(since), name)
     }

@@ -143,11 +143,12 @@ impl StoreRecovery {
                     return Err(StoreRecoveryError::Running(store.id));
                 }
                 Ok(mut found) => {
-                    // A replica forgets its safe timestamp in a restart. Those that do not vote may
-                    // be older than what the store had then.
+                    // A replica forgets its safe timestamp in a restart. Those that do not vote, or
+                    // cannot read their log, may be older than what the store had then.
                     let reported = self.calls.complete_ts(store.id).await;
                     let reported = reported.map_err(failed(format!("store {}", store.id)))?;
-                    for replica in found.iter_mut().filter(|replica| replica.can_vote) {
+                    for replica in found.iter_mut().filter(|it| it.can_vote && !it.has_lost_entries)
+                    {
                         replica.safe_ts = replica.safe_ts.max(reported);
                     }
                     replicas.extend(found);

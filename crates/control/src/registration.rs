@@ -14,6 +14,7 @@ use kiva_base::{
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_kv::range_journal::keys_of;
 use kiva_raftlog::{Log, LogBatch, OpenedLog};
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{
     self, MetaError, RegionRecord, StoreIdent, load_ident, load_regions, save_initial_region,
 };
@@ -153,7 +154,21 @@ async fn journal_salvages(
 pub fn first_log_report(opened: &OpenedLog, is_restart: bool) -> LogReport {
     let saved_id = opened.ident.as_deref().and_then(|bytes| bytes.try_into().ok());
     let log_id = is_restart.then(|| saved_id.map_or(0, u64::from_be_bytes));
-    LogReport { position: opened.position.0, is_start: is_restart, log_id }
+    if opened.unreadable.is_empty() {
+        return LogReport { position: opened.position.0, is_start: is_restart, log_id };
+    }
+    // An unreadable part may have had the vote of any peer, so this counts as another, empty log.
+    LogReport { position: 0, is_start: is_restart, log_id: log_id.map(|_| u64::MAX) }
+}
+
+/// Lets a store start despite unreadable parts of its log, if the scheduler has just excluded all
+/// its peers: it has given the log a new id, which is above theirs.
+pub fn accept_unreadable(opened: &mut OpenedLog, verdict: &LogVerdict) {
+    if verdict.log_id != 0 && verdict.lost_peers == LostPeers::below(verdict.log_id) {
+        for lost in opened.unreadable.drain(..) {
+            tracing::error!(lost.segment, lost.start, "a part of the Raft log cannot be read");
+        }
+    }
 }
 
 /// Asks the scheduler whether this is the log that the store has used last, and saves the id that

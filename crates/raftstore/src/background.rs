@@ -92,7 +92,18 @@ impl BackgroundTask {
                 }
                 Ok(ApplyResult::Notify(region, message))
             }
-            Self::ReadPatch(request, reply) => Ok(read_patch(engine, &request, *reply)),
+            Self::ReadPatch(request, reply) => {
+                let answer =
+                    repair::source::answer(engine, reply.region, reply.epoch.version, &request);
+                Ok(send_answer(answer, *reply))
+            }
+            Self::ReadEntries(log, wanted, reply) => {
+                Ok(send_answer(repair::entries::answer(&log, &wanted), *reply))
+            }
+            Self::RepairEntries(log, entries) => {
+                repair::entries::receive(&log, &entries);
+                Ok(ApplyResult::NoResult)
+            }
             Self::RaiseGcWatermark(it, to) => it.raise(to, engine).map(|()| ApplyResult::NoResult),
             Self::ClearUnownedDamage => {
                 repair::receiver::clear_unowned(engine).map(|()| ApplyResult::NoResult)
@@ -135,15 +146,8 @@ fn digest(
     }
 }
 
-fn read_patch(
-    engine: &dyn Engine,
-    request: &repair::PatchRequest,
-    mut reply: Envelope,
-) -> ApplyResult {
-    let Some(answer) = repair::source::answer(engine, reply.region, reply.epoch.version, request)
-    else {
-        return ApplyResult::NoResult;
-    };
+fn send_answer(answer: Option<repair::RepairMsg>, mut reply: Envelope) -> ApplyResult {
+    let Some(answer) = answer else { return ApplyResult::NoResult };
     reply.content = Content::Repair(Box::new(answer));
     ApplyResult::Notify(reply.region, Box::new(StoreMsg::Send(vec![reply])))
 }

@@ -117,6 +117,8 @@ kiva_base::seeded_flaws! {
         LaggingPeerRemoved,
         /// A store that has lost the scheduler keeps its leaders.
         NoHandover,
+        /// Only a leader's snapshot repairs a damaged entry, so damage on all replicas is final.
+        EntriesOnlyBySnapshot,
     }
 }
 

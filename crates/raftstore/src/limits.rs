@@ -296,3 +296,10 @@ pub const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Election timeouts for which a leader transfer waits for its target to catch up. The scheduler
 /// repeats one that it still wants.
 pub const TRANSFER_CATCH_UP_TIMEOUTS: u64 = 4;
+
+/// Log entries that one request of a repair names.
+pub const ENTRY_REQUEST_MAX: usize = 1_024;
+
+/// Election timeouts without an answer after which a replica asks for a snapshot in place of the
+/// entries that it cannot read. The others may have compacted them.
+pub const ENTRY_REPAIR_TIMEOUTS: u64 = 8;

@@ -36,6 +36,8 @@ pub struct Options {
     /// Size of the store's log files, garbage included, above which slow followers get snapshots
     /// sooner. Default 4 GiB.
     pub log_bytes_max: u64,
+    /// Time between two scrubs of the log; zero for never. Default: the longest, an hour.
+    pub scrub_interval: Duration,
     /// Selects the encoded commands that bypass the memtable. Default: the writes of imports.
     pub is_bulk_write: fn(&[u8]) -> bool,
     /// Bytes of entries that this store has in flight to another one, and that wait for its engine.
@@ -113,6 +115,7 @@ impl Options {
             log_gc_ticks: 60,
             log_entries_max: 128_000,
             log_bytes_max: 4 << 30,
+            scrub_interval: kiva_raftlog::limits::LOG_SCRUB_INTERVAL,
             is_bulk_write: crate::ingest::is_bulk_write,
             entry_memory_max: 64 << 20,
             report_ticks: 1_200,

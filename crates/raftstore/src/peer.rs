@@ -33,6 +33,7 @@ mod flaw;
 mod follower_read;
 mod hibernate;
 mod load;
+mod log_repair;
 mod members;
 mod merge;
 mod propose;
@@ -82,6 +83,7 @@ use disk_stall::DiskStallDetector;
 use follower_read::FollowerReads;
 use hibernate::IdleTracker;
 use load::LoadTracker;
+use log_repair::LogRepair;
 use members::MemberCache;
 use merge::MergeProgress;
 use removal::Removals;
@@ -133,6 +135,7 @@ pub(crate) struct PeerFsm {
     merge_progress: MergeProgress,
     consistency_check: ConsistencyCheck,
     repair: RepairState,
+    log_repair: LogRepair,
     resync: ResyncState,
     voter_check: Option<Box<VoterCheck>>,
     copy_check: Option<Box<CopyCheck>>,
@@ -153,8 +156,8 @@ struct HotState {
     /// True if the iteration brought more than progress of writes.
     has_events: bool,
     ingest: IngestPhase,
-    /// True while a follower gets no appends; see [`resync`].
-    is_resyncing: bool,
+    /// True while some messages are not sent; see [`resync`].
+    withholds_messages: bool,
     /// Index of the last proposed entry that may change the range.
     last_range_change: Index,
     /// Apply progress, as last reported by the apply loop.
@@ -303,7 +306,7 @@ impl PeerFsm {
             record.as_ref().map(|record| record.membership.clone()).unwrap_or_default();
         let store = PeerStorage {
             region,
-            log,
+            log: log.clone(),
             engine: engine.clone(),
             membership,
             applied: state.applied.index,
@@ -357,7 +360,7 @@ impl PeerFsm {
             pending_writes: Vec::new(),
             proposals: ProposalQueue::new(options.flaws),
             ingest: IngestPhase::Idle,
-            is_resyncing: false,
+            withholds_messages: false,
             phase: PeerPhase::Normal,
             published: None,
         };
@@ -382,6 +385,7 @@ impl PeerFsm {
             merge_progress: MergeProgress::default(),
             consistency_check: ConsistencyCheck::default(),
             repair: RepairState::default(),
+            log_repair: LogRepair::new(log),
             resync: ResyncState::default(),
             voter_check: None,
             copy_check: None,

@@ -48,6 +48,8 @@ pub struct ReplicaState {
     pub record: RegionRecord,
     /// Last entry in the data or readable from the log.
     pub last: EntryId,
+    /// True if the log had later entries, which a rebuild drops.
+    pub has_lost_entries: bool,
     /// False if the store has lost a part of its log, so that the peer must not vote.
     pub can_vote: bool,
     /// True if the peer leads and is awake. Such a leader steps down without a majority.

@@ -14,7 +14,10 @@
 //! Replicas collect garbage independently. The receiver therefore takes over the source's
 //! [GC watermark](crate::gc_watermark), and a patch has all records of a key below it, or none:
 //! otherwise the source might lack a delete, while the receiver keeps the put that it has hidden.
+//!
+//! The same messages repair the [entries] of the log.
 
+pub(crate) mod entries;
 mod message;
 pub(crate) mod receiver;
 pub(crate) mod source;

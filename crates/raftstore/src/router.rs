@@ -28,7 +28,7 @@ use crate::mailbox::{Mailbox, loop_of};
 use crate::message::{
     AdminCommand, AdminRequest, PeerStatus, ReadIndexRequest, SplitRequest, StoreMsg,
 };
-use crate::meta::{ApplyState, MetaError, RegionRecord, load_regions};
+use crate::meta::{ApplyState, MetaError, RegionRecord, load_apply_state, load_regions};
 use crate::placement::FollowerLag;
 use crate::proposal::{Guard, ProposalError, ProposalOptions, Waiter, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
@@ -194,9 +194,18 @@ impl Router {
         voters.filter(|it| it.id != leader.peer.id && is_wanted(it.store)).min_by_key(lag)
     }
 
-    /// Returns the regions whose local replica has lost keys to a damaged file, by id.
+    /// Returns the regions whose local replica cannot read some keys or log entries, by id.
     pub fn damaged_regions(&self) -> Vec<RegionId> {
-        Vec::from_iter(self.shared.regions.damaged(&self.shared.engine.lost_ranges()))
+        let Shared { engine, log, regions, .. } = &*self.shared;
+        let lacks_entries = |region: &RegionId| {
+            let state = load_apply_state(&*engine.snapshot(), *region).ok().flatten();
+            state.is_some_and(|it| {
+                !log.region(*region).missing_entries(it.truncated.index).is_empty()
+            })
+        };
+        let mut damaged = regions.damaged(&engine.lost_ranges());
+        damaged.extend(log.damaged_regions().into_iter().filter(lacks_entries));
+        Vec::from_iter(damaged)
     }
 
     /// Returns true if another replica of a region may have the keys that this one has lost.
@@ -326,9 +335,12 @@ impl Router {
         let state = |(record, state): (RegionRecord, ApplyState)| {
             let delegate = regions.get(record.region.id);
             let is_leading = |it: &Arc<ReadDelegate>| it.info().is_leader() && !it.is_hibernating();
+            let entries = log.region(record.region.id);
+            let last = last_entry(&entries, state.applied);
             Some(ReplicaState {
                 peer: record.region.peer_on(*store)?,
-                last: last_entry(&log.region(record.region.id), state.applied),
+                last,
+                has_lost_entries: entries.damage().is_some() && last.index < entries.last().index,
                 can_vote: delegate.is_some(),
                 is_leading: delegate.as_ref().is_some_and(is_leading),
                 safe_ts: delegate.map_or(Timestamp::ZERO, |delegate| delegate.safe_ts()),

@@ -93,6 +93,7 @@ impl StoreThreads {
         alive: impl Send + Sync + 'static,
     ) -> io::Result<Self> {
         let mailboxes: Vec<_> = loops.iter().map(|parts| parts.mailbox.clone()).collect();
+        let scrub_interval = loops.first().map_or(Duration::ZERO, |it| it.store.scrub_interval());
         let all_workers: Vec<_> =
             loops.iter().map(|parts| Arc::new(LoopWorkers::new(parts.store.next_tick()))).collect();
         let group = Arc::new(ThreadGroup {
@@ -135,7 +136,7 @@ impl StoreThreads {
         let (stop, stopped) = sync_channel(1);
         let flushed = log.clone();
         let own = engine.clone();
-        let flush = move || flush(&*own, &flushed, &stopped);
+        let flush = move || flush(&*own, &flushed, scrub_interval, &stopped);
         maintenance.push((stop, spawn("flush".into(), &group, flush)?));
         let (stop, stopped) = sync_channel(1);
         let watched = log.clone();
@@ -559,9 +560,14 @@ fn watch_disk_space(log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
 }
 
 /// Flushes when the log has grown or enough time has passed, and before shutdown. Marks an idle
-/// log, which confirms that its content was durable. While the disk is nearly full, each write is
-/// followed by an attempt to reclaim space: it can only be a delete.
-fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
+/// log, which confirms that its content was durable, and scrubs it. While the disk is nearly full,
+/// each write is followed by an attempt to reclaim space: it can only be a delete.
+fn flush(
+    engine: &dyn Engine,
+    log: &Log,
+    scrub_interval: Duration,
+    stopped: &Receiver<()>,
+) -> ThreadEnd {
     let mut waited = Duration::ZERO;
     let mut flushed = log.position();
     let mut previous = log.position();
@@ -604,8 +610,9 @@ fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
         let is_idle = now == previous || is_over;
         let done =
             if is_idle { done.and_then(|()| Ok(log.mark_durable().map(drop)?)) } else { done };
+        let maintained = log.maintain(FLUSH_CHECK_INTERVAL, scrub_interval);
         // The engine has logged a failed read, and the log only stays longer.
-        if let Err(error) = done
+        if let Err(error) = maintained.map_err(Into::into).and(done)
             && !error.is_read_failure()
         {
             tracing::error!(%error, "flush failed; shutting down");

@@ -273,6 +273,11 @@ impl StoreLoop {
         }
     }
 
+    /// See [`Options::scrub_interval`].
+    pub fn scrub_interval(&self) -> std::time::Duration {
+        self.options.scrub_interval
+    }
+
     /// Returns the moment of the next tick.
     pub fn next_tick(&self) -> Moment {
         self.next_tick

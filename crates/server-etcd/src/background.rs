@@ -43,7 +43,7 @@ async fn follow(host: &EtcdHost, group: &EtcdGroup) {
 }
 
 impl EtcdGroup {
-    /// Returns the number of the member's two replicas that have lost keys to a damaged file.
+    /// Returns the number of the member's two replicas that cannot read keys or log entries.
     pub(crate) fn damaged_replicas(&self) -> usize {
         self.member.router().damaged_regions().len() + self.place.scheduler.damaged_regions().len()
     }

@@ -68,7 +68,7 @@ pub(crate) fn register(host: &EtcdHandle) {
         ] {
             out.gauge(name, help).sample(&[], value);
         }
-        out.gauge("kiva_replicas_damaged", "Replicas that have lost keys to a damaged file.")
+        out.gauge("kiva_replicas_damaged", "Replicas that cannot read some keys or log entries.")
             .sample(&[], host.group.get().map_or(0, |group| group.damaged_replicas()));
         let stats = host.group.get().map(|group| group.member.router().engine().stats());
         kiva_server_transport::engine_metrics::write(&stats.unwrap_or_default(), out);

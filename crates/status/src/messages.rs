@@ -330,13 +330,14 @@ impl MessageList {
         if !activity.damaged_regions.is_empty() {
             let ids = Vec::from_iter(activity.damaged_regions.iter().map(u64::to_string));
             let noun = if ids.len() == 1 { "region" } else { "regions" };
-            let text = format!("Store {id} cannot read some keys of {noun} {}.", ids.join(", "));
+            let text = format!("Store {id} cannot read some data of {noun} {}.", ids.join(", "));
             let advice = if activity.is_disk_full {
                 "Its disk has no room for the repair, and the damaged files stay until then. Free \
                  space on it."
             } else {
-                "It fetches them from the other replicas: start all their stores. If none has \
-                 them, see `kiva ctl region salvage`."
+                "It tries again, and asks the other replicas: start all their stores. If none has \
+                 a good copy, see `kiva ctl region salvage`, or for log entries \
+                 `kiva ctl data salvage`."
             };
             self.add(Error, "replica_damaged", text, advice);
         } else if damaged_files > 0 {

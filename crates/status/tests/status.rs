@@ -356,7 +356,7 @@ fn a_damaged_replica_is_named_until_it_is_repaired() {
         StoreActivity { damaged_regions: vec![7, 9], ..repaired.clone() },
     );
     assert_eq!(it.status().health, ClusterHealth::Degraded);
-    assert_eq!(it.status().messages[0].text, "Store 2 cannot read some keys of regions 7, 9.");
+    assert_eq!(it.status().messages[0].text, "Store 2 cannot read some data of regions 7, 9.");
     let full = StoreActivity { damaged_regions: vec![7], is_disk_full: true, ..repaired.clone() };
     it.activity.record(2, NOW_MS, full);
     assert!(it.status().messages.iter().any(|it| it.advice.contains("no room for the repair")));

@@ -95,6 +95,10 @@ pub enum BackgroundTask {
     ClearUnownedDamage,
     /// Runs a scan for the observer.
     Scan(RegionScan),
+    /// Reads the log entries that another replica lacks, and sends them in this envelope.
+    ReadEntries(RegionLog, Vec<EntryId>, Box<Envelope>),
+    /// Writes log entries that could not be read.
+    RepairEntries(RegionLog, Vec<Entry>),
     /// Reads log entries into the page cache.
     FetchLog(LogFetch),
     /// Sends a message to the loop of a local region.
@@ -143,7 +147,9 @@ impl BackgroundTask {
             Self::ComputeDigest { .. } | Self::CheckSplit { .. } | Self::ReadRegion(_) => {
                 TaskQueue::LowPriority
             }
-            Self::FetchLog(_) => TaskQueue::LogFetch,
+            Self::FetchLog(_) | Self::ReadEntries(..) | Self::RepairEntries(..) => {
+                TaskQueue::LogFetch
+            }
         }
     }
 }

@@ -133,7 +133,7 @@ impl PeerFsm {
             return;
         }
         for message in messages {
-            if self.hot.is_resyncing && self.resync.withholds(&message) {
+            if self.hot.withholds_messages && self.resync.withholds(&message) {
                 continue;
             }
             let Some(message) = self.cap_commit_index(message) else { continue };

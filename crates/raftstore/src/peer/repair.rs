@@ -49,7 +49,10 @@ struct Repair {
 impl PeerFsm {
     /// Returns true if some member is known to have wrong or damaged data.
     pub(crate) fn has_unfit_member(&self) -> bool {
-        self.repair.own.is_some() || !self.repair.damaged.is_empty() || self.resync.is_needed()
+        self.repair.own.is_some()
+            || !self.repair.damaged.is_empty()
+            || self.resync.is_needed()
+            || self.log_repair.is_running()
     }
 
     /// Returns true if this member is.
@@ -90,14 +93,21 @@ impl PeerFsm {
     ) {
         let from = envelope.from;
         let is_member = self.others().any(|it| it.id == from.id);
+        let reply_with = |answer: RepairMsg| {
+            let content = Content::Repair(Box::new(answer));
+            Envelope::new(self.region, self.peer, from, envelope.epoch, content)
+        };
         match (message, self.repair.own.as_mut().filter(|_| is_member)) {
+            (RepairMsg::EntryRequest(wanted), _) => {
+                self.on_entry_request(wanted, reply_with(RepairMsg::Entries(Vec::new())), out);
+            }
+            (RepairMsg::Entries(entries), _) => self.on_entries(entries, out),
             (RepairMsg::Damaged, _) => _ = self.repair.damaged.insert(from.id, self.clock.ticks),
             (RepairMsg::Outvoted, _) if is_member => {
                 _ = self.resync.divergent.insert(self.peer.id, self.clock.ticks)
             }
             (RepairMsg::Request(request), _) => {
-                let no_copy = Content::Repair(Box::new(RepairMsg::NoCopy(request.id)));
-                let reply = Envelope::new(self.region, self.peer, from, envelope.epoch, no_copy);
+                let reply = reply_with(RepairMsg::NoCopy(request.id));
                 // A voter without data may be about to get it from a split.
                 if self.is_uninitialized()
                     && !self.is_installing()
@@ -131,7 +141,9 @@ impl PeerFsm {
     pub(super) fn advance_repair(&mut self, options: &Options, out: &mut Outbox) {
         let now = self.clock.ticks;
         let timeout = u64::from(options.election_ticks);
-        if now.is_multiple_of(timeout) {
+        let was_repairing = self.log_repair.is_running();
+        self.advance_log_repair(timeout, out);
+        if was_repairing || now.is_multiple_of(timeout) {
             self.check_lost_entry();
         }
         if !self.has_unfit_member() {
@@ -146,7 +158,7 @@ impl PeerFsm {
         }
         if now >= self.repair.next_report {
             self.repair.next_report = now + timeout;
-            self.give_way(out);
+            self.give_way(timeout, out);
         }
         self.request_patches(timeout, out);
         self.apply_patches(out);
@@ -160,10 +172,11 @@ impl PeerFsm {
 
     /// Reports this replica as unfit, and transfers its lead. All members are told: the next leader
     /// must know before the scheduler asks it to give the lead back.
-    fn give_way(&mut self, out: &mut Outbox) {
-        let needs_snapshot =
-            self.resync.is_divergent(self.peer.id) || self.resync.lost_entry.is_some();
-        let report = if needs_snapshot || !self.may_send_patches() {
+    fn give_way(&mut self, timeout: u64, out: &mut Outbox) {
+        let needs_snapshot = self.resync.is_divergent(self.peer.id)
+            || self.resync.lost_entry.is_some()
+                && !self.log_repair.may_succeed(self.clock.ticks, timeout);
+        let report = if needs_snapshot || !self.allows(Feature::RangeRepair) {
             Content::Compare(ConsistencyMsg::Divergent)
         } else {
             Content::Repair(Box::new(RepairMsg::Damaged))
@@ -238,9 +251,8 @@ impl PeerFsm {
         }
     }
 
-    fn may_send_patches(&self) -> bool {
-        load_cluster_version(&*self.engine.snapshot())
-            .is_ok_and(|it| it.allows(Feature::RangeRepair))
+    pub(super) fn allows(&self, feature: Feature) -> bool {
+        load_cluster_version(&*self.engine.snapshot()).is_ok_and(|it| it.allows(feature))
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = Peer> {
@@ -254,12 +266,12 @@ impl PeerFsm {
         out: &mut Outbox,
         gets_it: impl Fn(PeerId) -> bool,
     ) {
-        if self.may_send_patches() {
+        if self.allows(Feature::RangeRepair) {
             self.send_to_others(&Content::Repair(Box::new(message)), out, gets_it);
         }
     }
 
-    fn send_to_others(
+    pub(super) fn send_to_others(
         &self,
         content: &Content,
         out: &mut Outbox,

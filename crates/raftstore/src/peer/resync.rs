@@ -24,6 +24,8 @@ pub(super) struct ResyncState {
     pub(super) divergent: BTreeMap<PeerId, u64>,
     /// Needed entry that the log of this replica has lost. Its applied data is right.
     pub(super) lost_entry: Option<Index>,
+    /// True while it sends nothing as a candidate or a leader.
+    is_muted: bool,
     running: Option<Box<Resync>>,
     /// Tick from which the next one may start.
     next_start: u64,
@@ -59,8 +61,13 @@ impl ResyncState {
 
     /// Returns true if a message must not be sent.
     pub(super) fn withholds(&self, message: &Message) -> bool {
-        matches!(message.body, Body::Append { .. })
-            && self.running.as_ref().is_some_and(|it| node_id(it.member.id) == message.to)
+        let is_resynced =
+            self.running.as_ref().is_some_and(|it| node_id(it.member.id) == message.to);
+        match message.body {
+            Body::Append { .. } => self.is_muted || is_resynced,
+            Body::PreVote { .. } | Body::Vote { .. } | Body::Heartbeat { .. } => self.is_muted,
+            _ => false,
+        }
     }
 
     /// Handles the end of any snapshot to a member.
@@ -79,13 +86,11 @@ impl PeerFsm {
     pub(super) fn check_lost_entry(&mut self) {
         let known = self.resync.lost_entry;
         let lost = self.log_state.lock().ignore_poison().lost_entry.take().max(known);
-        self.resync.lost_entry = lost.filter(|index| *index > self.hot.state.truncated.index);
+        let is_missing = |index: &Index| self.missing_entries().iter().any(|it| it.index == *index);
+        self.resync.lost_entry = lost.filter(is_missing);
         if let (Some(index), None) = (self.resync.lost_entry, known) {
-            tracing::error!(
-                region_id = self.region.get(), %index,
-                "a log entry that is still needed is damaged: replacing this replica from the \
-                 others"
-            );
+            let region_id = self.region.get();
+            tracing::error!(region_id, %index, "a log entry that is still needed is damaged");
         }
     }
 
@@ -109,8 +114,14 @@ impl PeerFsm {
         if running.is_some() {
             self.resync.next_start = now + RESYNC_PAUSE_TIMEOUTS * timeout;
         }
-        self.hot.is_resyncing = running.is_some();
         self.resync.running = running.map(Box::new);
+        self.set_muted(self.resync.is_muted);
+    }
+
+    /// Keeps this replica from becoming or staying the leader, or ends that. It still votes.
+    pub(super) fn set_muted(&mut self, is_muted: bool) {
+        self.resync.is_muted = is_muted;
+        self.hot.withholds_messages = is_muted || self.resync.running.is_some();
     }
 
     fn start_resync(&mut self) -> Option<Resync> {

@@ -89,8 +89,7 @@ impl LogStore for PeerStorage {
         }
         let mut state = self.log_state.lock().ignore_poison();
         let found = state.fetch.read(&self.log, first, end, bytes_max);
-        // An I/O error may be temporary, and proves no loss.
-        if let (Err(LogError::Damaged { index }), Some(_)) = (&found, self.log.damage()) {
+        if let Err(LogError::Damaged { index }) = &found {
             state.lost_entry = Some(*index);
         }
         found

@@ -13,18 +13,27 @@ use crate::merge::apply_merge_step;
 use crate::meta::RegionRecord;
 use crate::split::apply_split;
 
-/// Returns the last entry of a replica: the one before any damage, and at least `applied`.
+/// Returns the last entry of a replica: the one before the first that cannot be read, and at least
+/// `applied`. Reads the entries after that one.
 pub fn last_entry(log: &RegionLog, applied: EntryId) -> EntryId {
     // A log that does not continue the data is from before a snapshot, or from an older copy.
     if log.term(applied.index) != Ok(applied.term) {
         return applied;
     }
-    let end = log.last().index;
-    let index = log.damage().map_or(end, |damage| damage.index.previous().min(end));
-    match log.term(index) {
-        Ok(term) if index > applied.index => EntryId::new(term, index),
-        _ => applied,
+    // Entries after a lost item may belong to another history than those before it.
+    let lost_item = log.damage().filter(|damage| damage.is_state_lost).map(|damage| damage.index);
+    let end = lost_item.into_iter().fold(log.last().index.next(), Ord::min);
+    let mut last = applied;
+    let mut page_bytes = APPLY_BATCH_MAX.get();
+    while last.index.next() < end {
+        match log.entries(last.index.next(), end, page_bytes) {
+            Ok(page) => last = page.last().expect("a page has an entry").id(),
+            // The error may be about a later entry of the page.
+            Err(_) if page_bytes > 0 => page_bytes = 0,
+            Err(_) => break,
+        }
     }
+    last
 }
 
 /// Writes the data of all entries after `applied` to the engine, as far as it is in the range of

@@ -6,8 +6,15 @@ use crate::repair::RepairMsg;
 use crate::transport::Envelope;
 
 impl StoreLoop {
-    /// Tells the peers which keys they have lost.
+    /// Tells the peers which keys and entries they have lost.
     pub(super) fn check_damage(&mut self) {
+        for region in self.log.damaged_regions() {
+            if self.peers.get(&region).is_some_and(|peer| !peer.missing_entries().is_empty())
+                && let Some(peer) = self.peer_for_update(region)
+            {
+                peer.on_damaged_log();
+            }
+        }
         let lost = self.engine.lost_ranges();
         let damaged = self.regions.damaged(&lost);
         for region in std::mem::take(&mut self.damaged).union(&damaged) {

@@ -394,6 +394,11 @@ fn repair_messages_survive_encoding() {
         RepairMsg::Request(PatchRequest { id: 300, gc_watermark, ranges }),
         RepairMsg::Patch(Patch { version: 2, applied: Index(7), gc_watermark, batch: "b".into() }),
         RepairMsg::NoCopy(300),
+        RepairMsg::EntryRequest(vec![EntryId::new(Term(2), Index(300))]),
+        RepairMsg::Entries(vec![
+            Entry { index: Index(7), term: Term(2), payload: Payload::Empty },
+            Entry { index: Index(300), term: Term(3), payload: Payload::Command("c".into()) },
+        ]),
     ];
     let envelopes = messages.map(|message| Envelope {
         content: Content::Repair(Box::new(message)),

@@ -7,6 +7,7 @@ mod hibernate;
 mod ingest;
 mod lag;
 mod leader_memory;
+mod log_repair;
 mod loops;
 mod members;
 mod merges;

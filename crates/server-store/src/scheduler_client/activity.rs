@@ -36,6 +36,7 @@ struct ActivityTotals {
     cpu: Duration,
     engine: EngineStats,
     executor: ExecutorStats,
+    damaged_log_segments: u64,
 }
 
 impl ActivityTask {
@@ -64,6 +65,7 @@ impl ActivityTask {
             cpu: cpu_time(),
             engine: self.executor.router().engine().stats(),
             executor: self.executor.stats(),
+            damaged_log_segments: self.log.status().damaged_segments,
         }
     }
 
@@ -120,7 +122,7 @@ fn engine_report(before: &ActivityTotals, now: &ActivityTotals) -> EngineReport 
         garbage_bytes: now.engine.garbage_bytes,
         live_bytes: now.engine.live_bytes(),
         dead_bytes: now.engine.dead_bytes(),
-        damaged_files: now.engine.damaged_files,
+        damaged_files: now.engine.damaged_files + now.damaged_log_segments,
         flushed_bytes: written(WriteJob::Flush) + written(WriteJob::Ingestion),
         compacted_bytes: written(WriteJob::Compaction),
         collected_bytes: written(WriteJob::GarbageCollection),

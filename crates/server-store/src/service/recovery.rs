@@ -71,6 +71,7 @@ fn encode(state: &ReplicaState) -> SurvivingReplica {
         record: encode_region(&state.record).into(),
         last_term: state.last.term.0,
         last_index: state.last.index.0,
+        has_lost_entries: state.has_lost_entries,
         can_vote: state.can_vote,
         is_leading: state.is_leading,
         safe_ts: state.safe_ts.0,

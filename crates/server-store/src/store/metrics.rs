@@ -134,7 +134,7 @@ impl StoreMetrics {
         out.counter("kiva_replicas_compared_total", "Comparisons of the replicas of a region.")
             .sample(&[("result", "equal")], compared.consistent())
             .sample(&[("result", "different")], compared.divergent());
-        out.gauge("kiva_replicas_damaged", "Replicas that have lost keys to a damaged file.")
+        out.gauge("kiva_replicas_damaged", "Replicas that cannot read some keys or log entries.")
             .sample(&[], router.damaged_regions().len());
         out.counter("tikv_critical_error_total", "Events that need an administrator.")
             .sample(&[("type", "replicas_differ")], compared.divergent());

@@ -14,7 +14,9 @@ use kiva_client::Client;
 use kiva_control::agent::{AgentOptions, StoreAgent};
 use kiva_control::error::retry_during_election;
 use kiva_control::port::{ClientFactory, LogVerdict};
-use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
+use kiva_control::registration::{
+    accept_unreadable, check_directory, first_log_report, register_store, verify_log,
+};
 use kiva_control::store::{ConnectedStore, Registration, StoreData, StoreOptions, StorePorts};
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
@@ -236,8 +238,8 @@ impl<'a> StoreStart<'a> {
         let engine: Arc<dyn Engine> = tree.clone();
         let StoreIdent { cluster, store: id, api } = store.ident;
         let data_dir = &self.config.data_dir;
-        let log = self.open_log()?;
-        let verdict = self.report_log(background, store, &log, saved_ident)?;
+        let mut log = self.open_log()?;
+        let verdict = self.report_log(background, store, &mut log, saved_ident)?;
         let registration = Registration::from_verdict(store.info.clone(), api, verdict);
         let measured_dir = data_dir.clone();
         let data = StoreData {
@@ -299,7 +301,7 @@ impl<'a> StoreStart<'a> {
         &self,
         background: &BackgroundRuntime,
         store: &RegisteredStore,
-        opened: &kiva_raftlog::OpenedLog,
+        opened: &mut kiva_raftlog::OpenedLog,
         saved_ident: Option<StoreIdent>,
     ) -> Result<LogVerdict, StoreStartError> {
         let report = first_log_report(opened, saved_ident.is_some());
@@ -307,16 +309,19 @@ impl<'a> StoreStart<'a> {
         let id = store.ident.store;
         let log = opened.log.clone();
         let shutdown = self.shutdown.clone();
-        Ok(background.block_on(async move {
+        let verdict = background.block_on(async move {
             let attempt = || verify_log(&scheduler, id, &log, report);
             retry_during_election(&SystemClock, || shutdown.is_requested(), attempt).await
-        })?)
+        })?;
+        accept_unreadable(opened, &verdict);
+        Ok(verdict)
     }
 
     fn store_options(&self, tick: Duration) -> StoreOptions {
         let replicas = Options {
             region_bounds: self.config.region_bounds(),
             quorum_reads: self.config.quorum_reads,
+            scrub_interval: Duration::from_millis(self.config.scrub_interval_ms),
             region_load_max: self.config.region_max_load,
             entry_memory_max: as_usize(self.memory.writes / 2),
             proposal_bytes_max: as_usize(self.memory.writes),

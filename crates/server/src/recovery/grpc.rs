@@ -175,6 +175,7 @@ fn decode_replica(store: StoreId, replica: &SurvivingReplica) -> Option<ReplicaS
         peer: record.region.peer_on(store)?,
         record,
         last: EntryId::new(Term(replica.last_term), Index(replica.last_index)),
+        has_lost_entries: replica.has_lost_entries,
         can_vote: replica.can_vote,
         is_leading: replica.is_leading,
         safe_ts: Timestamp(replica.safe_ts),

@@ -136,6 +136,7 @@ fn show_plan(
                 "is_outdated": planned.is_outdated,
                 "was_behind": was_behind,
                 "is_older_copy": step.source.as_ref().is_some_and(|source| !source.can_vote),
+                "has_lost_entries": step.source.as_ref().is_some_and(|it| it.has_lost_entries),
                 "safe_ts": step.source.as_ref().map(|source| source.safe_ts.0),
             }))?;
         }
@@ -181,6 +182,8 @@ fn missing(step: &PlannedStep, planned: &PlannedRange, behind: &BTreeSet<PeerId>
     let Some(source) = &step.source else { return "ALL DATA: no replica is left" };
     if !source.can_vote {
         "the directory is an older copy: all writes since the copy"
+    } else if source.has_lost_entries {
+        "an entry of its log cannot be read: that write and all later ones"
     } else if planned.is_outdated {
         "the replica is outdated: all writes that it has missed"
     } else if behind.contains(&source.peer.id) {

@@ -355,6 +355,11 @@ impl StoreProcess {
                     self.counted.push("patches");
                     "receives a patch"
                 }
+                BackgroundTask::ReadEntries(..) => "starts reading entries for a repair",
+                BackgroundTask::RepairEntries(..) => {
+                    self.counted.push("repaired entries");
+                    "receives entries for a repair"
+                }
                 BackgroundTask::ClearUnownedDamage => "finds damage",
                 BackgroundTask::Scan(_) => "starts scanning data",
                 BackgroundTask::Notify { flush_first: true, .. } => "starts flushing for a merge",
@@ -511,6 +516,8 @@ impl StoreProcess {
         local: Moment,
         rng: &mut SimRng,
     ) -> Result<(), ProcessError> {
+        let interval = self.store.scrub_interval();
+        self.log.maintain(Duration::from_millis(200), interval).map_err(|it| it.to_string())?;
         match rng.number(0..6) {
             0 => self.engine.flush().map_err(|error| error.to_string())?,
             1 => drop(self.snapshot_dir.gc(local).map_err(|error| error.to_string())?),

@@ -11,12 +11,13 @@ use super::client_ports::SimPorts;
 use super::scheduler::SimScheduler;
 use crate::sim::SimRng;
 
-const PREVIOUS: ClusterVersion = ClusterVersion(ClusterVersion::CURRENT.0 - 1);
+/// Version of release 0.4, which lacks the features of two later ones.
+const PREVIOUS: ClusterVersion = ClusterVersion(5);
 /// Longest pause before an attempt to finish.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 impl SimScheduler {
-    /// Gives a cluster whose stores have not started yet the version of the last release.
+    /// Gives a cluster whose stores have not started yet an earlier version.
     pub(super) fn downgrade(&mut self) {
         let command = StateCommand::PutVersion(VersionRecord { version: PREVIOUS, is_held: true });
         let engine = self.member.replica.router.engine();
