@@ -41,6 +41,7 @@ mod keys;
 pub mod knobs;
 mod large_txn;
 mod link_faults;
+mod log_faults;
 mod lone_member;
 mod machine;
 mod maintenance;
@@ -130,6 +131,7 @@ pub struct SimCluster {
     clock: LocalClock,
     /// True once the schedule of faults has ended.
     have_faults_ended: bool,
+    log_damage: log_faults::LogDamage,
     calls: RpcCalls<StoreRequest, StoreReply>,
     spawner: SimSpawner,
     replies: Replies,
@@ -191,6 +193,7 @@ impl SimCluster {
             members: None,
             gc_port: None,
             maintenance: Default::default(),
+            log_damage: Default::default(),
             placement: RandomPlacement::new(
                 if keeps_voters { REPLICAS } else { 0 },
                 config.damages_files(),
@@ -432,6 +435,7 @@ impl SimCluster {
                     process.maintenance_at = next;
                     process.run_maintenance(local, &mut rng)
                 });
+                self.damage_logs(sim);
             }
             SimStep::ExpireStreams(position) => {
                 self.run_process(position, sim, "aborts stalled snapshot streams", |process, _| {

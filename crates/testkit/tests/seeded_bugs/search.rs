@@ -135,7 +135,14 @@ fn every_seeded_bug_of_stores_is_found() {
         StoreFlaw::PatchWithoutReplay,
     ];
     let flaws = StoreFlaw::ALL.iter().copied().filter(|flaw| !stepped.contains(flaw));
-    find_bugs(&Vec::from_iter(flaws), |flaw, seed| (workload_kind(flaw, seed), 20));
+    let (of_logs, others): (Vec<_>, Vec<_>) =
+        flaws.partition(|flaw| *flaw == StoreFlaw::EntriesOnlyBySnapshot);
+    search(&of_logs, |_, seed, plant| {
+        let features =
+            SwarmFeatures::of_seed(seed).only(&[SwarmFeature::Puts, SwarmFeature::DamagedLogs]);
+        simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), plant)
+    });
+    find_bugs(&others, |flaw, seed| (workload_kind(flaw, seed), 20));
 }
 
 /// Seeded bugs of transactions, each with a workload that uses the broken rule.

@@ -70,6 +70,8 @@ pub struct SimConfig {
     pub has_bad_sectors: bool,
     /// True if sectors of their files read as zeros for a while, on all stores at once.
     pub reads_zeros: bool,
+    /// True if bits flip in the Raft logs of all stores.
+    pub damages_logs: bool,
     /// Engines report write pressure for some seconds after each start.
     pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
@@ -155,6 +157,7 @@ impl SimConfig {
         options.consistency_check_ticks = 20 + rng.number(0..200);
         options.apply_ring_slots = [1, 2, 5, 40][rng.index(4)];
         options.log_gc_ticks = 1 + rng.number(0..40);
+        options.scrub_interval = Duration::from_secs([1, 60][rng.stream("log scrub").index(2)]);
         options.log_entries_max = [10, 100, 100, 128_000][rng.index(4)];
         if rng.stream("ingestions").happens(Probability::percent(15)) {
             // Every sixteenth write, more or less.
@@ -183,6 +186,7 @@ impl SimConfig {
             fails_reads: false,
             has_bad_sectors: false,
             reads_zeros: false,
+            damages_logs: false,
             is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,

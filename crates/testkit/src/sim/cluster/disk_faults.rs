@@ -61,6 +61,7 @@ impl SimCluster {
         };
         self.machines.iter().all(|machine| !machine.is_excluded && is_stable(machine))
             && !self.config.damages_files()
+            && !self.config.damages_logs
             // The loss takes an id within its step.
             && self.members.is_none()
             && !self.scheduler.is_down

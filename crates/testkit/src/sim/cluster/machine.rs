@@ -54,6 +54,7 @@ pub(super) struct Machine {
     /// Time of the restart after an injected crash.
     pub(super) restart_at: Option<Moment>,
     fails_next_sync: bool,
+    has_disk_fault: bool,
     /// True when a received snapshot was damaged: the process may end when it reads it.
     has_damaged_snapshot: bool,
     /// Peers with ids below this were on an earlier disk.
@@ -130,6 +131,7 @@ impl Machine {
             planned_crash: None,
             restart_at: None,
             fails_next_sync: false,
+            has_disk_fault: false,
             has_damaged_snapshot: false,
             lost_below: 0,
             will_be_excluded: false,
@@ -303,6 +305,7 @@ impl Machine {
 
     /// Injects a disk fault.
     pub(super) fn inject_disk_fault(&mut self, fault: DiskFault, now: Moment) {
+        self.has_disk_fault = true;
         match fault {
             DiskFault::Slow(by) => self.extra_sync_time = by,
             DiskFault::Stalled => {
@@ -318,8 +321,14 @@ impl Machine {
         }
     }
 
+    /// Returns true from a fault of the disk until [`Self::recover`].
+    pub(super) fn has_disk_fault(&self) -> bool {
+        self.has_disk_fault || self.is_crashed()
+    }
+
     /// Ends all disk faults.
     pub(super) fn recover(&mut self, now: Moment) {
+        self.has_disk_fault = false;
         self.extra_sync_time = Duration::ZERO;
         self.is_write_stalled = false;
         self.fails_next_sync = false;

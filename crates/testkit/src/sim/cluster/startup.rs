@@ -80,10 +80,11 @@ impl SimCluster {
         let scheduler = SimConnection::new(ports.clone(), self.scheduler.leader.cluster_id());
         let options = kiva_raftlog::Options { segment_size: self.config.segment_size };
         let is_cold = number.is_multiple_of(4) && !self.have_faults_ended;
+        let may_be_damaged = self.config.damages_logs;
         let machine = self.machine(host);
         machine.dir.log_disk.set_cache_cold(is_cold);
         let opened = Log::open(Arc::new(machine.dir.log_disk.clone()), options)?;
-        if !opened.damage.is_empty() || !opened.unreadable.is_empty() {
+        if !opened.damage.is_empty() && !may_be_damaged || !opened.unreadable.is_empty() {
             return Err("the log is damaged without a disk fault".into());
         }
         let lost_below = if machine.is_excluded { u64::MAX } else { machine.lost_below };

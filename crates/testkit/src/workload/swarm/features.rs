@@ -129,6 +129,8 @@ pub enum SwarmFeature {
     DiskFaults,
     /// Requests and background tasks that are not scheduled for seconds.
     SlowThreads,
+    /// Flipped bits in the logs of all stores, which then crash together.
+    DamagedLogs,
     /// Flipped bits in the files of all stores, on the tree.
     DamagedFiles,
     /// Sectors of these files whose reads fail for good.
