@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kiva_api::store::RawDeleteRange;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::key::prefix_end;
-use kiva_base::{Key, KeyRange};
+use kiva_base::{Key, KeyRange, codec};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 use kiva_txn::classify::PairClassifier;
 use kiva_txn::flaw::{self, TxnFlaw};
@@ -47,7 +47,8 @@ impl MultiEntryWrite for RawDeleteRange {
         let mut batch = WriteBatch::new();
         let mut classifier = (view.api == ApiVersion::V1 && cf == named)
             .then(|| PairClassifier::new(view.snapshot, Order::Forward));
-        let remaining =
+        let is_all_raw = classifier.is_none();
+        let chunk =
             delete_chunk(
                 view.snapshot,
                 cf,
@@ -57,10 +58,31 @@ impl MultiEntryWrite for RawDeleteRange {
                     Some(classifier) => Ok(!classifier.is_txn_pair(cf, key, value)?),
                     None => Ok(true),
                 },
-            )?;
+            );
+        let remaining = match chunk {
+            // The keys were read only to limit the batch, and to spare those of transactions.
+            Err(error)
+                if error.is_unreadable() && (is_all_raw || lacks_txns(view, cf, &range)?) =>
+            {
+                batch.delete_range(cf, &range);
+                None
+            }
+            chunk => chunk?,
+        };
         progress.extend(remaining.map(|remaining| (cf, remaining)));
         Ok(Some(batch))
     }
+}
+
+/// Returns true if a range of a shared family is known to have no long value of a transaction:
+/// no record that could refer to one has such a key.
+fn lacks_txns(view: &RegionView<'_>, cf: Cf, range: &KeyRange) -> Result<bool, Error> {
+    // The record of a value precedes it, and so may lie before such a start.
+    if cf != Cf::Default || codec::encoded_prefix_len(range.start()).is_some() {
+        return Ok(false);
+    }
+    let first = |cf| view.snapshot.iter(cf, range, Order::Forward).next_key();
+    Ok(first(Cf::Lock)?.is_none() && first(Cf::Write)?.is_none())
 }
 
 /// Returns the ranges to delete by column family, in reverse order.
