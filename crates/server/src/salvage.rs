@@ -1,10 +1,11 @@
-//! Salvage of a stopped store with damaged or missing files of its engine.
+//! Salvage of a stopped store with damaged or missing files.
 //!
 //! A region with other replicas gives up nothing: its ranges stay marked as lost, and the store
 //! asks the others for them after the start. Only a region without another copy becomes readable as
 //! it is. What all replicas have lost is given up [while they run](RegionDamage).
 
 mod grpc;
+mod log;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,15 +16,19 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_kv::{ApiVersion, GcCompactionFilter, MissingValues};
 use kiva_raftstore::meta;
 use kiva_raftstore::snapshot::subtract;
-use kiva_server_transport::replicas::ENGINE_FOLDER;
+use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER};
 
 pub use self::grpc::RegionDamage;
+pub use self::log::LostEntry;
+use self::log::SalvagedLog;
 use crate::inspect::{InspectError, existing_folder, open_error};
 use crate::limits::INSPECT_CACHE_BYTES;
 
-/// Engine of a stopped store, which is locked meanwhile.
+/// Engine and log of a stopped store, which are locked meanwhile.
 pub struct Salvage {
     engine: TreeEngine,
+    /// `None` if the folder is gone.
+    log: Option<SalvagedLog>,
     store: Option<StoreId>,
     has_txns: bool,
     regions: Vec<Region>,
@@ -59,7 +64,11 @@ impl Salvage {
         let regions = meta::load_regions(&*engine.snapshot())?;
         let regions = regions.into_iter().map(|(record, _)| record.region).collect();
         let has_txns = ident.is_some_and(|it| it.api != ApiVersion::V1Ttl);
-        Ok(Self { engine, has_txns, store: ident.map(|it| it.store), regions })
+        let log = match existing_folder(data_dir, LOG_FOLDER) {
+            Err(InspectError::NoStore { .. }) => None,
+            path => Some(SalvagedLog::open(path?)?),
+        };
+        Ok(Self { engine, log, has_txns, store: ident.map(|it| it.store), regions })
     }
 
     /// Returns about the bytes that [`Self::verify`] reads.
@@ -86,6 +95,23 @@ impl Salvage {
         Ok(found)
     }
 
+    /// Reads the entries that the store has yet to apply, and returns those that are lost.
+    pub fn verify_log(&self) -> Result<Vec<LostEntry>, InspectError> {
+        let Some(log) = &self.log else { return Ok(Vec::new()) };
+        let regions = meta::load_regions(&*self.engine.snapshot())?;
+        let lost = regions.iter().flat_map(|(record, state)| {
+            let region = &record.region;
+            log.verify(region, state.applied.index, self.is_replicated(region))
+        });
+        Ok(lost.collect())
+    }
+
+    /// Returns true if the log has lost records whose contents are unknown. No salvage mends that:
+    /// the store starts with its replicas excluded.
+    pub fn has_lost_votes(&self) -> bool {
+        self.log.as_ref().is_none_or(SalvagedLog::has_lost_votes)
+    }
+
     /// Returns the number of damaged files that [`Self::verify`] has found. Some may cost no key.
     pub fn damaged_files(&self) -> u64 {
         self.engine.stats().damaged_files
@@ -96,9 +122,9 @@ impl Salvage {
         self.engine.records_lost_ranges()
     }
 
-    /// Drops the damage, and gives up the lost keys of the regions without another replica. Returns
-    /// the number of transactional values that are deleted.
-    pub fn apply(&self, lost: &[LostKeys]) -> Result<u64, InspectError> {
+    /// Gives up the lost keys and entries of the regions without another replica. Returns the
+    /// number of transactional values that are deleted.
+    pub fn apply(&self, lost: &[LostKeys], entries: &[LostEntry]) -> Result<u64, InspectError> {
         let replicated = self.regions.iter().filter(|region| self.is_replicated(region));
         let replicated = Vec::from_iter(replicated.map(|region| region.range.clone()));
         let is_given_up =
@@ -106,11 +132,13 @@ impl Salvage {
         let damaged = || self.regions.iter().filter(is_given_up).filter(|_| self.has_txns);
         // Durable before the loss is. The store tells the range journal at its next start.
         let mut marks = WriteBatch::new();
-        for region in damaged() {
+        let entries = || entries.iter().filter(|it| !it.is_replicated);
+        for region in damaged().chain(entries().map(|it| &it.region).filter(|_| self.has_txns)) {
             meta::save_salvaged(region.id, true, &mut marks);
         }
         self.engine.write(&marks)?;
         self.engine.flush()?;
+        self.log.iter().try_for_each(|log| log.give_up(entries()))?;
         self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
         let mut deleted = 0;
         for region in damaged() {

@@ -5,6 +5,7 @@
 
 pub(super) mod region;
 
+use std::fmt;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table, counted};
 use kiva_console::progress;
 use kiva_server::inspect::InspectError;
-use kiva_server::salvage::{LostKeys, Salvage};
+use kiva_server::salvage::{LostEntry, LostKeys, Salvage};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::json;
 
@@ -24,10 +25,11 @@ use crate::exit;
 
 /// Flags of `kiva ctl data salvage`.
 #[derive(Debug, Args)]
-#[command(after_help = "Reads all data, lists the keys that damaged or missing files have cost, \
-and asks before it gives any up. Keys of a region with other replicas are requested after the \
-start. In a region without, the listed keys are afterwards missing or have older values, and a \
-transaction may be visible in part: write them again, or restore them. Keys are shown as stored.
+#[command(after_help = "Reads all data and the Raft log, lists the keys and entries that damaged \
+or missing files have cost, and asks before it gives any up. Those of a region with other replicas \
+are requested after the start. In a region without, the listed keys, and those that a listed entry \
+wrote, are afterwards missing or have older values, and a transaction may be visible in part: \
+write them again, or restore them. Keys are shown as stored.
 
 Examples:
   kiva ctl data salvage --data-dir data/store-0 --dry-run
@@ -54,10 +56,16 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
     bar.finish_and_clear();
     let lost = lost.map_err(failure)?;
     show(&lost, args.encoding.get(), out)?;
+    let entries = salvage.verify_log().map_err(failure)?;
+    show_entries(&entries, args.encoding.get(), out)?;
     let files = salvage.damaged_files();
-    let is_intact = lost.is_empty() && files == 0;
+    let is_intact = lost.is_empty() && entries.is_empty() && files == 0;
     let is_applied = !is_intact && !args.dry_run;
-    let given_up = lost.iter().filter(|it| !it.is_replicated).count();
+    let all = Loss { ranges: lost.len(), entries: entries.len() };
+    let given_up = Loss {
+        ranges: lost.iter().filter(|it| !it.is_replicated).count(),
+        entries: entries.iter().filter(|it| !it.is_replicated).count(),
+    };
     let mut deleted_values = 0;
     if is_applied {
         if !salvage.can_rebuild() && lost.iter().any(|it| it.is_replicated) {
@@ -67,36 +75,67 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
             .with_hint("remove this store, and add an empty one: the others have its data"));
         }
         out.flush()?;
-        if !args.yes && given_up > 0 {
-            confirm(&format!("give up the keys of {}?", counted(given_up as u64, "range")))?;
+        if !args.yes && given_up != Loss::default() {
+            confirm(&format!("give up {given_up}?"))?;
         }
-        deleted_values = salvage.apply(&lost).map_err(failure)?;
+        deleted_values = salvage.apply(&lost, &entries).map_err(failure)?;
     }
+    let done = if is_applied { given_up } else { Loss::default() };
+    let has_lost_votes = salvage.has_lost_votes();
     let summary = json!({ "kind": "summary", "damaged_files": files, "salvaged": is_applied,
-        "given_up": if is_applied { given_up } else { 0 }, "deleted_values": deleted_values });
-    out.answer(&summary, || match (is_intact, is_applied) {
-        (true, _) => "all data is intact".into(),
-        (false, false) => {
-            format!("{} lost; nothing was changed", counted(lost.len() as u64, "range"))
-        }
-        (false, true) if given_up == lost.len() => {
-            format!("{}: start the store", describe(given_up, deleted_values))
-        }
-        (false, true) => format!(
-            "{}, and marked {} for repair: start the store. If no replica has them, see \
-             `kiva ctl region salvage`",
-            describe(given_up, deleted_values),
-            counted((lost.len() - given_up) as u64, "range")
-        ),
+        "given_up": done.ranges, "given_up_entries": done.entries,
+        "deleted_values": deleted_values, "has_lost_votes": has_lost_votes });
+    out.answer(&summary, || {
+        let outcome = match (is_intact, is_applied) {
+            (true, _) if has_lost_votes => "all tables are intact".into(),
+            (true, _) => "all data is intact".into(),
+            (false, false) => format!("{all} lost; nothing was changed"),
+            (false, true) if done == all => {
+                format!("{}: start the store", describe(done, deleted_values))
+            }
+            (false, true) => format!(
+                "{}, and marked {} for repair: start the store. If no replica has them, see \
+                 `kiva ctl region salvage`",
+                describe(done, deleted_values),
+                Loss { ranges: all.ranges - done.ranges, entries: all.entries - done.entries }
+            ),
+        };
+        if has_lost_votes { format!("{outcome}\n{LOST_VOTES}") } else { outcome }
     })?;
     Ok(ExitStatus::Done)
 }
 
-fn describe(given_up: usize, deleted_values: u64) -> String {
-    let ranges = counted(given_up as u64, "range");
+const LOST_VOTES: &str = "The Raft log has lost records of unknown regions. The store starts with \
+its replicas excluded, and their regions replace them. For a region without a majority of other \
+replicas, see `kiva ctl recover stores`.";
+
+/// Numbers of key ranges and of log entries.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Loss {
+    ranges: usize,
+    entries: usize,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ranges = counted(self.ranges as u64, "range");
+        let entries = format!(
+            "{} log {}",
+            self.entries,
+            ["entries", "entry"][usize::from(self.entries == 1)]
+        );
+        match (self.ranges, self.entries) {
+            (_, 0) => f.write_str(&ranges),
+            (0, _) => f.write_str(&entries),
+            _ => write!(f, "{ranges} and {entries}"),
+        }
+    }
+}
+
+fn describe(given_up: Loss, deleted_values: u64) -> String {
     match deleted_values {
-        0 => format!("gave up {ranges}"),
-        count => format!("gave up {ranges} and {}", counted(count, "transactional value")),
+        0 => format!("gave up {given_up}"),
+        count => format!("gave up {given_up} and {}", counted(count, "transactional value")),
     }
 }
 
@@ -129,13 +168,39 @@ fn show(lost: &[LostKeys], encoding: Encoding, out: &mut Output) -> Result<(), C
             bound(keys.range.start(), "-∞", encoding),
             bound(keys.range.end(), "+∞", encoding),
             keys.path.file_name().unwrap_or_default().display().to_string(),
-            if keys.is_replicated { "ask other replicas" } else { "none: no good copy" }.into(),
+            remedy(keys.is_replicated),
         ]);
     }
     if !lost.is_empty() {
         out.table(&table)?;
     }
     Ok(())
+}
+
+fn show_entries(lost: &[LostEntry], encoding: Encoding, out: &mut Output) -> Result<(), CliError> {
+    let mut table = Table::new(&["region", "start", "end", "log entry", "term", "remedy"]);
+    for LostEntry { region, id, is_replicated } in lost {
+        if out.is_json() {
+            out.object(&json!({ "kind": "lost_entry", "region": region.id.get(),
+                "index": id.index.0, "term": id.term.0, "is_replicated": is_replicated }))?;
+        }
+        table.row([
+            region.id.to_string(),
+            bound(region.range.start(), "-∞", encoding),
+            bound(region.range.end(), "+∞", encoding),
+            id.index.to_string(),
+            id.term.to_string(),
+            remedy(*is_replicated),
+        ]);
+    }
+    if !lost.is_empty() && !out.is_json() {
+        out.table(&table)?;
+    }
+    Ok(())
+}
+
+fn remedy(is_replicated: bool) -> String {
+    if is_replicated { "ask other replicas" } else { "none: no good copy" }.into()
 }
 
 /// JSON object of a lost range.

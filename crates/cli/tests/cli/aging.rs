@@ -1,5 +1,6 @@
 //! Damaged files and dead data: repair from replicas, salvage, and manual compaction.
 
+mod logs;
 mod remedies;
 
 use std::fs;
@@ -120,6 +121,8 @@ fn ten_flipped_bits_on_each_replica_fail_no_call_and_heal_in_place() {
     let server = playground(&directory, "3");
     replicated(&server, 3);
     let rows = import(&server, &directory, "--raw", "a/");
+    // Waits for the followers. With other values in their files, the bits could hit the same ones.
+    eventually(|| (server.ctl(&["region", "check"]).code == Some(0)).then_some(()));
     assert_eq!(compact(&server, &[]).len(), 3);
     let before = voters(&server);
     server.signal(Signal::TERM);
@@ -182,52 +185,103 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     assert!(settle(&server).stderr.contains("no longer known"));
     server.signal(Signal::TERM);
 
+    // A missing file costs its keys only until it is back.
+    let file = largest_file(&store);
+    let away = directory.path().join("away");
+    fs::rename(&file, &away).unwrap();
+    let server = playground(&directory, "1");
+    let kept = (lost + 1) % KEYS;
+    eventually(|| get(&server, kept).stderr.contains("is missing").then_some(()));
+    fs::rename(&away, &file).unwrap();
+    eventually(|| (get(&server, kept).stdout.trim() == value(kept)).then_some(()));
+    server.signal(Signal::TERM);
+
     fs::remove_file(largest_file(&store)).unwrap();
-    let ports = ["--port", "0", "--store-port", "0", "--status-port", "0"];
-    let flags = ["playground", "--stores", "1", "--data-dir", text(directory.path())];
-    let refused = kiva(&[&flags[..], &ports].concat());
-    assert!(refused.stderr.contains("kiva ctl data salvage"), "{refused:?}");
     salvage(&store, &["--yes"]).done();
     playground(&directory, "1").ctl(&["raw", "put", "a/00", "again"]).done();
 }
 
-/// Returns commands of a shell after which reads of tables fail while the file `switch` exists.
+#[test]
+fn the_only_replica_deletes_a_range_that_it_cannot_read() {
+    let directory = TempDir::new().unwrap();
+    let server = playground(&directory, "1");
+    import(&server, &directory, "--raw", "a/");
+    compact(&server, &[]);
+    server.signal(Signal::TERM);
+    for file in files_by_size(&directory.path().join("store-0")) {
+        fs::remove_file(file).unwrap();
+    }
+    let server = playground(&directory, "1");
+    server.wait_for_log("kiva ctl region salvage");
+    server.ctl(&["raw", "delete-range", "--prefix", "a/", "--yes"]).done();
+    server.wait_for_log("this replica is whole again");
+    assert_eq!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done(), "key,value\n");
+}
+
+/// Starts three stores with values, whose reads go wrong as `read_errors.c` says while the file
+/// `switch` exists. Returns the values as CSV.
 #[cfg(target_os = "linux")]
-fn with_read_errors(switch: &Path) -> String {
-    let preload = crate::process::preload("read_errors", switch.parent().expect("a folder"));
-    format!("{preload}; export FAIL_READS_IF='{}'", text(switch))
+fn with_read_errors(directory: &TempDir, switch: &Path, settings: &str) -> (Server, String) {
+    let preload = crate::process::preload("read_errors", directory.path());
+    let script = format!("{preload}; export FAIL_READS_IF='{}' {settings}", text(switch));
+    let config = directory.path().join("kiva.toml");
+    fs::write(&config, "[store]\nscrub-interval-ms = 3000").expect("writes");
+    let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
+    let flags = ["--data-dir", text(directory.path()), "--config", text(&config)];
+    let server = Server::start_after(&script, &[&free[..], &flags].concat());
+    replicated(&server, 3);
+    let rows = import(&server, directory, "--raw", "a/");
+    // Waits for the followers, so that each store has all values in one file.
+    eventually(|| (server.ctl(&["region", "check"]).code == Some(0)).then_some(()));
+    compact(&server, &[]);
+    (server, rows)
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn read_errors_on_all_replicas_cost_no_key() {
+fn read_errors_and_zeros_on_all_replicas_cost_no_key() {
+    for settings in ["FAIL_READS_AT=100000", "FAIL_READS_AT=100000 FAIL_READS_WITH_ZEROS=1"] {
+        let directory = TempDir::new().unwrap();
+        let switch = directory.path().join("failing");
+        let (server, rows) = with_read_errors(&directory, &switch, settings);
+        let before = voters(&server);
+
+        fs::write(&switch, "").unwrap();
+        server.wait_for_log("no replica has a good copy");
+        eventually(|| server.ctl(&["status"]).stdout.contains("cannot read some").then_some(()));
+        fs::remove_file(&switch).unwrap();
+
+        server.wait_for_log("this replica is whole again");
+        assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
+        assert_eq!(voters(&server), before);
+        server.signal(Signal::TERM);
+        for store in ["store-0", "store-1", "store-2"] {
+            let checked = salvage(&directory.path().join(store), &["--dry-run"]);
+            assert!(checked.done().contains("all data is intact"));
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_sector_that_stays_bad_is_repaired_from_the_others() {
     let directory = TempDir::new().unwrap();
     let switch = directory.path().join("failing");
-    let config = directory.path().join("kiva.toml");
-    fs::write(&config, "[store]\nscrub-interval-ms = 3000").unwrap();
-    let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
-    let flags = ["--data-dir", text(directory.path()), "--config", text(&config)];
-    let server = Server::start_after(&with_read_errors(&switch), &[&free[..], &flags].concat());
-    replicated(&server, 3);
-    let rows = import(&server, &directory, "--raw", "a/");
-    compact(&server, &[]);
-    let before = voters(&server);
+    let (server, rows) = with_read_errors(&directory, &switch, "FAIL_READS_AT=100000");
+    let region = objects(&server.ctl(&["region", "find", "a/", "--json"]).done()).remove(0);
+    let stores = objects(&server.ctl(&["store", "list", "--json"]).done());
+    let leader = stores.iter().position(|it| it["id"] == region["leader"]["store"]).unwrap();
+    let files = fs::read_dir(directory.path().join(format!("store-{leader}/data/tree/tables")));
+    let files = files.unwrap().map(|file| file.unwrap().path());
+    let file = files.max_by_key(|file| fs::metadata(file).map_or(0, |it| it.len())).unwrap();
 
-    fs::write(&switch, "").unwrap();
+    let named = directory.path().join("named");
+    fs::write(&named, text(&file.canonicalize().unwrap())).unwrap();
+    fs::rename(named, switch).unwrap();
     server.wait_for_log("Input/output error");
-    let raw = ["ctl", "--schedulers", &server.address, "--timeout=3", "raw"];
-    let read = kiva(&[&raw[..], &["get", "a/07"]].concat());
-    let scan = kiva(&[&raw[..], &["scan", "--prefix", "a/"]].concat());
-    fs::remove_file(&switch).unwrap();
-    // The page cache may serve them. A scan gets the failure itself, and not `ServerIsBusy`.
-    assert!(read.code == Some(0) || read.stderr.contains("fails to read"), "{read:?}");
-    assert!(scan.code == Some(0) || scan.stderr.contains("Input/output error"), "{scan:?}");
-
-    assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
-    assert_eq!(voters(&server), before);
-    server.signal(Signal::TERM);
-    for store in ["store-0", "store-1", "store-2"] {
-        let checked = salvage(&directory.path().join(store), &["--dry-run"]);
-        assert!(checked.done().contains("all data is intact"));
-    }
+    eventually(|| {
+        assert!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done() == rows);
+        (!file.exists()).then_some(())
+    });
+    server.ctl(&["region", "check"]).done();
 }

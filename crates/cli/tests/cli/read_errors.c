@@ -1,5 +1,6 @@
-// Preloaded library that fails the reads of tables and blob files with EIO, as long as the file in
-// FAIL_READS_IF exists. For Linux with glibc.
+// Preloaded library that spoils reads of tables and blob files, as long as the file in FAIL_READS_IF
+// exists. If that has a path in it, only reads of this one. The sector with the offset FAIL_READS_AT
+// gives EIO, or zeros with FAIL_READS_WITH_ZEROS. For Linux with glibc.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -10,19 +11,35 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int is_table(int file) {
-    char link[32], path[4096] = "";
+#define SECTOR 4096
+
+static int is_failing(int file) {
+    char link[32], path[4096] = "", only[4096] = "";
+    int control = open(getenv("FAIL_READS_IF"), O_RDONLY | O_CLOEXEC);
+    if (control < 0) {
+        return 0;
+    }
+    int is_one = read(control, only, sizeof only - 1) > 0;
+    close(control);
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/store-") &&
-           strstr(path, "/tables/");
+           strstr(path, "/tables/") && (!is_one || strcmp(path, only) == 0);
 }
 
 ssize_t pread64(int file, void *buffer, size_t count, off64_t offset) {
-    if (access(getenv("FAIL_READS_IF"), F_OK) == 0 && is_table(file)) {
-        // Reads of the page cache do not come here.
-        posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED);
-        errno = EIO;
-        return -1;
+    ssize_t done = syscall(SYS_pread64, file, buffer, count, offset);
+    off64_t sector = atol(getenv("FAIL_READS_AT")) / SECTOR * SECTOR;
+    off64_t start = offset > sector ? offset : sector;
+    off64_t end = offset + done < sector + SECTOR ? offset + done : sector + SECTOR;
+    if (done <= 0 || start >= end || !is_failing(file)) {
+        return done;
     }
-    return syscall(SYS_pread64, file, buffer, count, offset);
+    // Reads of the page cache do not come here.
+    posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED);
+    if (getenv("FAIL_READS_WITH_ZEROS")) {
+        memset((char *)buffer + (start - offset), 0, end - start);
+        return done;
+    }
+    errno = EIO;
+    return -1;
 }

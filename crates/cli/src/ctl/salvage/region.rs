@@ -13,7 +13,7 @@ use kiva_server::salvage::RegionDamage;
 use kiva_server::store_call::StoreCallError;
 use serde_json::json;
 
-use super::{confirm, describe, show};
+use super::{Loss, confirm, describe, show};
 use crate::ctl::region::parse_region;
 use crate::ctl::store;
 
@@ -88,7 +88,7 @@ pub(crate) async fn run(
         }
         _ => format!(
             "{}: restore these keys, and take a full backup",
-            describe(given_up, deleted_values)
+            describe(Loss { ranges: given_up, entries: 0 }, deleted_values)
         ),
     })?;
     Ok(ExitStatus::Done)

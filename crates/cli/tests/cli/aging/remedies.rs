@@ -185,37 +185,3 @@ fn keys_whose_last_copy_is_gone_with_its_store_are_given_up_by_force() {
     site.restore_lost_keys(&server);
     site.assert_whole(server);
 }
-
-#[test]
-fn one_of_two_replicas_that_has_lost_a_log_entry_is_removed_and_comes_back() {
-    const NEEDLE: &str = "an entry that only the log has";
-    let directory = TempDir::new().unwrap();
-    let server = playground(&directory, "2");
-    replicated(&server, 2);
-    for (key, value) in [("a", NEEDLE), ("b", "a later one")] {
-        for (mode, prefix) in MODES {
-            server.ctl(&[mode, "put", &format!("{prefix}{key}"), value]).done();
-        }
-    }
-    let rows = MODES.map(|(mode, _)| export(&server, mode));
-    let site = DamagedSite { directory, stores: 2, rows, files: Vec::new() };
-    server.kill();
-    let found = fs::read_dir(site.path("store-0/log")).unwrap().find_map(|file| {
-        let path = file.unwrap().path();
-        let bytes = fs::read(&path).ok()?;
-        let at = bytes.windows(NEEDLE.len()).position(|it| it == NEEDLE.as_bytes())?;
-        Some((path, bytes, at))
-    });
-    let (log, mut bytes, at) = found.expect("a log file holds the entry");
-    bytes[at] ^= 1;
-    fs::write(log, bytes).unwrap();
-
-    let server = site.start();
-    server.wait_for_log("a log entry that is still needed is damaged");
-    let region = objects(&server.ctl(&["region", "find", "r/a", "--json"]).done()).remove(0);
-    let removal = ["region", "remove-peer", &region["id"].to_string(), "1"];
-    eventually(|| (server.ctl(&removal).code == Some(0)).then_some(()));
-    replicated(&server, 2);
-    eventually(|| (server.ctl(&["region", "check"]).code == Some(0)).then_some(()));
-    site.assert_whole(server);
-}
