@@ -3,6 +3,7 @@
 
 pub(crate) mod clients;
 mod listings;
+mod live_copy;
 mod placement;
 mod status;
 
@@ -11,7 +12,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use kiva_proto::keyspacepb::LoadKeyspaceRequest;
 use kiva_proto::keyspacepb::keyspace_client::KeyspaceClient;
@@ -795,56 +796,16 @@ async fn a_shutdown_answers_what_has_arrived_and_ends_the_streams() {
     sender.send(ask()).await.unwrap();
     answers.message().await.unwrap().unwrap();
     let (_reports, mut steps) = world.heartbeats().await;
+    // While an accepted connection is open, the system gives its port to no other test.
+    let address = world.running.address();
+    let mut keeps_port = TcpStream::connect(address).unwrap();
+    keeps_port.write_all(b"GET /livez HTTP/1.1\r\nHost: kiva\r\n\r\n").unwrap();
+    keeps_port.read_exact(&mut [0]).unwrap();
     world.trigger.request();
     assert_eq!(answers.message().await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(steps.message().await.unwrap_err().code(), Code::Unavailable);
-    let address = world.running.address();
     world.stop().await;
     TcpStream::connect(address).expect_err("the listener is closed");
-}
-
-/// Copies the files as a kill at this moment would leave them. The copy is repeated until no file
-/// has changed meanwhile.
-fn copy(from: &Path, to: &Path) {
-    for _ in 0..100 {
-        let before = listing(from);
-        let copied = copy_once(from, to);
-        if copied.is_ok() && before.is_ok_and(|before| listing(from).is_ok_and(|now| now == before))
-        {
-            return;
-        }
-        fs::remove_dir_all(to).unwrap();
-    }
-    panic!("{} is never at rest", from.display());
-}
-
-fn copy_once(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_once(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
-}
-
-/// All files with their sizes and modification times.
-fn listing(path: &Path) -> io::Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            files.extend(listing(&entry.path())?);
-        } else {
-            let metadata = entry.metadata()?;
-            files.insert(entry.path(), (metadata.len(), metadata.modified()?));
-        }
-    }
-    Ok(files)
 }
 
 async fn one_timestamp(world: &mut TestScheduler) -> i64 {
@@ -867,7 +828,7 @@ async fn a_killed_scheduler_recovers_its_state() {
         last = last.max(one_timestamp(&mut world).await);
         last_id = last_id.max(world.alloc().await);
         let next = dir.path().join(life.to_string());
-        copy(&dir.path().join((life - 1).to_string()), &next);
+        live_copy::copy(&dir.path().join((life - 1).to_string()), &next);
         // Changes after the copy are lost.
         world.stop().await;
         world = TestScheduler::start(&next).await;
