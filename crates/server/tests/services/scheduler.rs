@@ -7,11 +7,9 @@ mod live_copy;
 mod placement;
 mod status;
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use kiva_proto::keyspacepb::LoadKeyspaceRequest;

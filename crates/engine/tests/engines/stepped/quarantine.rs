@@ -116,7 +116,7 @@ fn with_outage(outage: Outage, files: &[PathBuf]) -> (Options, Arc<AtomicBool>) 
         let sector = 20_480_u64.checked_sub(offset).and_then(|at| bytes.get_mut(at as usize..));
         match (outage, sector.filter(|rest| is_hit && !rest.is_empty())) {
             (Outage::BadSector, Some(_)) => return Err(std::io::Error::from_raw_os_error(5)),
-            (Outage::Zeros, Some(rest)) => rest.iter_mut().take(512).for_each(|byte| *byte = 0),
+            (Outage::Zeros, Some(rest)) => rest.chunks_mut(512).next().expect("has a byte").fill(0),
             _ => {}
         }
         Ok(())
@@ -200,11 +200,13 @@ fn the_filter_of_a_table_clears_the_keys_that_its_damaged_block_lacks() {
 #[test]
 fn a_range_deletion_ends_the_loss_of_a_key_that_was_written_again() {
     let tree = SteppedTree::new(quarantining());
-    tree.ingest(&pairs([7], 100));
-    flip_bit(&tree.engine.client_files()[0], 3);
-    assert!(try_get(&tree, 7).is_err());
+    tree.ingest(&pairs(0..400, 3_000));
+    let files = tree.engine.client_files();
+    let values = files.iter().max_by_key(|file| fs::metadata(file).expect("exists").len());
+    flip_bit(values.expect("has files"), 3);
+    assert!(try_get(&tree, 0).is_err());
     tree.settle();
-    tree.write(|batch| batch.put(Cf::Default, &key(7), b"new"));
+    tree.write(|batch| batch.put(Cf::Default, &key(0), b"new"));
     let lost = tree.engine.lost_ranges().remove(0);
     tree.write(|batch| batch.delete_range(Cf::Default, &lost.range));
     // Only what the engine has asked for.

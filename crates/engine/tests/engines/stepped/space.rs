@@ -307,10 +307,18 @@ fn zstd_waits_for_its_cluster_version_and_then_saves_a_quarter() {
 fn the_estimate_of_hidden_data_includes_the_index_of_long_keys() {
     let tree = SteppedTree::new(options());
     let long_key = |number: u32| noise(number, 3_000);
-    tree.flush(|batch| (0..400).for_each(|it| batch.put(Cf::Default, &long_key(it), b"")));
+    tree.flush(|batch| {
+        for number in 0..400 {
+            batch.put(Cf::Default, &long_key(number), b"");
+        }
+    });
     tree.engine.compact().expect("compacts");
     let whole = tree.engine.stats().file_bytes;
-    tree.flush(|batch| (0..40).for_each(|it| batch.delete(Cf::Default, &long_key(it))));
+    tree.flush(|batch| {
+        for number in 0..40 {
+            batch.delete(Cf::Default, &long_key(number));
+        }
+    });
     tree.settle();
     let before = tree.engine.stats();
     tree.engine.compact().expect("compacts");

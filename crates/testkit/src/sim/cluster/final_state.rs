@@ -63,11 +63,7 @@ impl SimCluster {
         let has_whole_log = |it: &super::Machine| {
             it.running().is_some_and(|it| it.router.damaged_regions().is_empty())
         };
-        let has_whole_log = |it: &super::Machine| {
-            it.running().is_some_and(|it| it.router.damaged_regions().is_empty())
-        };
         self.placement.records().all(is_applied_everywhere)
-            && (!self.config.damages_logs || self.machines.iter().all(has_whole_log))
             && (!self.config.damages_logs || self.machines.iter().all(has_whole_log))
             && sim.executor.count_of(|host| !host.is_client()) == members + others
             && (!self.config.has_file_faults() || self.machines.iter().all(is_whole))
@@ -110,28 +106,7 @@ impl SimCluster {
                 }
                 let host = machine.host;
                 let data = self.invariants.data_hash(&*view, &region.range, &[]);
-                found.push((
-                    host,
-                    data.map_err(|error| {
-                        format!(
-                            "{host} cannot read: {error} DEBUG {:?} {:?} {:?}",
-                            region.range.start(),
-                            region.range.end(),
-                            [
-                                machine.dir.engine.lost_ranges(),
-                                machine.dir.engine.unreadable_ranges()
-                            ]
-                            .map(|it| Vec::from_iter(it.iter().map(
-                                |it| (
-                                    it.cf,
-                                    it.range.start().clone(),
-                                    it.range.end().clone(),
-                                    it.path.clone()
-                                )
-                            )))
-                        )
-                    })?,
-                ));
+                found.push((host, data.map_err(|error| format!("{host} cannot read: {error}"))?));
             }
             if let Some((host, _)) = found.iter().find(|(_, data)| *data != found[0].1) {
                 let one = found[0].0;
