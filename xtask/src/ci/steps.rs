@@ -122,7 +122,7 @@ pub(super) const STEPS: &[CiStep] = &[
         all(FEATURE_SETS, |set| ci.cargo(&format!("clippy --locked {set} -- -D warnings")))
     }),
     full("tour", First, 5, |ci| ci.tour()),
-    full("repeat", First, 120, |ci| ci.repeat_tests()),
+    full("repeat", First, 30, |ci| ci.repeat_tests()),
     full("build-release", First, 20, |ci| ci.binary().map(|_| true)),
     full("build-etcd", First, 10, |ci| ci.compat("etcd-build")),
     full("etcd", Background, 16, |ci| ci.compat("etcd")),
