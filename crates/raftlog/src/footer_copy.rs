@@ -94,11 +94,12 @@ impl Shared {
             size += len;
         }
         let mut chunk = rest[..size].to_vec();
+        let is_of_this_run = segment.base + u64::from(upto) > writer.incarnation_start;
         let end = ChunkEnd {
             size: size as u32,
             checksum: crc32fast::hash(&chunk),
             upto,
-            incarnation: writer.incarnation,
+            incarnation: if is_of_this_run { writer.incarnation } else { 0 },
             base: segment.base,
         };
         let extent = writer.copy.with(&end);

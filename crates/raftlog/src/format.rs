@@ -232,7 +232,7 @@ pub(crate) struct ChunkEnd {
     pub(crate) checksum: u32,
     /// Offset below which this chunk and the earlier ones list all records, which were durable.
     pub(crate) upto: u32,
-    /// Incarnation of its writer. Later records have at least this one.
+    /// Least incarnation of the records from `upto` on.
     pub(crate) incarnation: u32,
     /// See [`SegmentHeader::base`].
     pub(crate) base: u64,

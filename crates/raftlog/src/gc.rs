@@ -75,16 +75,14 @@ impl Shared {
         if self.writer().segment.number == oldest.number {
             return None;
         }
-        let is_in_oldest = |(_, region): &(RegionId, RegionHandle)| {
-            region.lock().ignore_poison().unreadable_slots().any(|it| it.1.segment == oldest.number)
-        };
-        if self.damaged_regions().iter().any(is_in_oldest) && self.can_wait() {
+        if self.is_held(oldest) && self.can_wait(oldest) {
             return None;
         }
         // Relative to the file size, not to the bytes written: a large batch that did not fit can
         // leave the segment nearly empty.
         let is_sparse = oldest.live() <= oldest.size / SPARSE;
-        let [all_used, all_live] = used_and_live(&segments);
+        let all_used: u64 = segments.iter().map(|it| it.used.load(Ordering::Relaxed)).sum();
+        let all_live: u64 = segments.iter().map(|segment| segment.live()).sum();
         let is_mostly_dead = all_used >= 2 * all_live + 2 * self.options.segment_size;
         let is_due = is_sparse || is_mostly_dead || oldest.number <= self.damaged_segment();
         is_due.then(|| Arc::clone(oldest))
@@ -95,10 +93,27 @@ impl Shared {
         self.damage.lock().ignore_poison().segment
     }
 
-    /// Returns true while there is space to keep the segment of an entry that cannot be read.
-    fn can_wait(&self) -> bool {
-        let [used, live] = used_and_live(&self.all_segments());
-        used < live + HELD_SEGMENTS_MAX * self.options.segment_size && !self.disk_space.is_low()
+    /// Returns true if a segment has an entry that cannot be read.
+    fn is_held(&self, segment: &Segment) -> bool {
+        self.damaged_regions().iter().any(|(_, region)| {
+            region
+                .lock()
+                .ignore_poison()
+                .unreadable_slots()
+                .any(|it| it.1.segment == segment.number)
+        })
+    }
+
+    /// Returns true while there is space to keep the oldest segment for such an entry, and always
+    /// the first time.
+    fn can_wait(&self, oldest: &Segment) -> bool {
+        let last = self.writer().segment.number;
+        let (held, since) = &mut self.damage.lock().ignore_poison().held;
+        if std::mem::replace(held, oldest.number) != oldest.number {
+            *since = last;
+            return true;
+        }
+        u64::from(last - *since) < HELD_SEGMENTS_MAX && !self.disk_space.is_low()
     }
 
     /// Rewrites the live data of a segment and syncs it. Returns the bytes of rewritten entries, or
@@ -108,6 +123,9 @@ impl Shared {
             if let Some(bytes) = self.try_rewrite(segment)? {
                 LogCounters::add(&self.counters.rewritten_bytes, bytes);
                 return Ok(Some(bytes));
+            }
+            if self.is_held(segment) {
+                break;
             }
             // A write in flight may be the conflicting one.
             let end = self.writer().end();
@@ -213,8 +231,9 @@ impl Shared {
             if let Some(body) = cached.or_else(|| self.read_from_device(&slot)) {
                 return Some(rewritten(slot, body));
             }
+            let has_failed_before = region.lock().ignore_poison().is_unreadable(index);
             self.mark_unreadable(id, region, index, &slot);
-            (!self.can_wait()).then(|| {
+            (has_failed_before && !self.can_wait(part.segment)).then(|| {
                 self.update_region(region, |region, delta| region.mark_lost(index, &slot, delta));
                 rewritten(slot.lost(), Bytes::new())
             })
@@ -239,7 +258,13 @@ impl Shared {
                 spares.ready.push_back(prepared);
             })
         } else {
-            let removed = self.disk.remove(&segment::file_name(segment.number));
+            let name = segment::file_name(segment.number);
+            let is_kept = self.damage.lock().ignore_poison().kept.remove(&segment.number);
+            let removed = if is_kept {
+                self.disk.rename(&name, &segment::kept_file_name(segment.number))
+            } else {
+                self.disk.remove(&name)
+            };
             removed.and_then(|()| self.disk.sync_directory())
         };
         freed.map_err(|error| self.fail(error))
@@ -321,11 +346,6 @@ fn region_state(
     let slots = region.slots().filter(|(_, slot)| part.has(slot));
     let slots = slots.map(|(index, slot)| (index, *slot)).collect();
     (state, slots, region.must_rewrite_state(part.segment.number))
-}
-
-fn used_and_live(segments: &[Arc<Segment>]) -> [u64; 2] {
-    let used = segments.iter().map(|segment| segment.used.load(Ordering::Relaxed)).sum();
-    [used, segments.iter().map(|segment| segment.live()).sum()]
 }
 
 /// Returns how many slots fit into one rewritten batch, at least one.

@@ -303,6 +303,12 @@ impl Log {
         recover::open(disk, options)
     }
 
+    /// Opens the log on `disk` as [`open`](Self::open) would find it, and changes nothing. All
+    /// writes fail. Returns `None` if there is no log.
+    pub fn open_read_only(disk: Arc<dyn Disk>) -> Result<Option<OpenedLog>, LogOpenError> {
+        recover::open_read_only(disk)
+    }
+
     /// Returns the log of one region, created on first use. All handles of a region share one
     /// state.
     pub fn region(&self, id: RegionId) -> RegionLog {

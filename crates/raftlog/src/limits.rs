@@ -55,8 +55,8 @@ pub const LOG_SCRUB_STEP_BYTES: usize = 1024 * 1024;
 /// all replicas would otherwise show at once, after a power failure.
 pub const LOG_SCRUB_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// Segments of garbage that may pile up behind an entry that cannot be read. Then GC goes on
-/// without it, and only another replica can bring it back.
+/// Segments by which the log may grow while GC waits for an entry that cannot be read. Then GC goes
+/// on without it, and only another replica can bring it back.
 pub const HELD_SEGMENTS_MAX: u64 = 8;
 
 /// Disk space that writes and snapshots leave free, in percent. The scheduler adds no peers to a

@@ -139,6 +139,22 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
     Ok(opened_log(shared, lost))
 }
 
+/// Opens the log on `disk` for reading, without any change; `None` if there is none.
+pub(crate) fn open_read_only(disk: Arc<dyn Disk>) -> Result<Option<OpenedLog>, LogOpenError> {
+    let mut files = read_files(&*disk)?;
+    files.set_ends()?;
+    let mut found = find_end(files)?;
+    found.used.retain(|number, _| *number > found.dropped);
+    if found.used.is_empty() {
+        return Ok(None);
+    }
+    let spares = SpareSegments { ready: VecDeque::new(), next: 0 };
+    let shared = build_shared(disk, Options::default(), spares, &found)?;
+    let lost = replay(&shared, &found);
+    shared.fail(io::ErrorKind::ReadOnlyFilesystem.into());
+    Ok(Some(opened_log(shared, lost)))
+}
+
 /// Reads the log directory. Changes nothing.
 pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
     let mut files = LogFiles::default();
@@ -379,6 +395,7 @@ fn build_shared(
         offset: found.end as u64,
         zeros_end: 0,
         incarnation: incarnation + 1,
+        incarnation_start: end,
         footer,
         copy,
         is_sealed: last.scan.is_sealed,
@@ -447,6 +464,7 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
     for number in unsound.chain(lost.iter().map(|range| range.segment)) {
         shared.on_damaged_segment(number);
     }
+    shared.damage.lock().ignore_poison().kept.extend(lost.iter().map(|range| range.segment));
     for (id, region) in shared.all_regions() {
         let mut region = region.lock().ignore_poison();
         region.finish_recovery(lost.len() as u32);

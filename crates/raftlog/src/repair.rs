@@ -24,6 +24,10 @@ pub(crate) struct KnownDamage {
     pub(crate) regions: BTreeSet<RegionId>,
     /// The newest damaged segment; 0 for none.
     pub(crate) segment: u32,
+    /// Segments with ranges of unknown contents, which are kept for an operator.
+    pub(crate) kept: BTreeSet<u32>,
+    /// Segment whose unreadable entry holds GC up, with the one being written when that began.
+    pub(crate) held: (u32, u32),
     /// Number of damaged segments so far.
     pub(crate) segments_total: u64,
 }

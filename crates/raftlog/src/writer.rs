@@ -38,6 +38,8 @@ pub(crate) struct SegmentWriter {
     pub(crate) zeros_end: u64,
     /// Number of times the log was opened.
     pub(crate) incarnation: u32,
+    /// Position of the first record of this incarnation.
+    pub(crate) incarnation_start: u64,
     /// Contents of the segment's footer so far.
     pub(crate) footer: Vec<u8>,
     /// Part of it that is on the disk already.

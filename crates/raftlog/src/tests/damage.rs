@@ -267,7 +267,8 @@ fn payloads_of_full_segments_are_verified_when_read() {
     };
     let damage = Damage { index, is_state_lost: false };
     assert_eq!(log.region(region(of)).damage(), Some(damage));
-    // The damage is kept when GC drops the segment.
+    // The damage is kept when GC has waited long enough, and drops the segment.
+    collect_all(&log);
     for index in 100..150 {
         let mut batch = LogBatch::new();
         batch.reset(region(3), id(1, index - 1));

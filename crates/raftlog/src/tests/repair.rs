@@ -1,13 +1,14 @@
 //! Damage that costs nothing: the second copy of directories, the scrub, and repaired entries.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_raft::{Entry, Index};
 
 use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, open, region, write};
 use crate::disk::{Disk, MemoryDisk, OpenMode};
-use crate::limits::{HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
-use crate::segment::file_name;
+use crate::limits::{FOOTER_CHUNK_BYTES_MAX, HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
+use crate::segment::{file_name, kept_file_name};
 use crate::{Log, LogBatch, Options, inspect};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -99,7 +100,7 @@ fn a_bad_sector_costs_its_entries_unless_it_may_hide_the_end_of_the_log() {
     for sector in (0..options.segment_size).step_by(4096) {
         let disk = crash(&disk);
         disk.set_bad_sector(&file_name(1), sector..sector + 4096);
-        let opened = Log::open(std::sync::Arc::new(disk.clone()), options);
+        let opened = Log::open(Arc::new(disk.clone()), options);
         assert_eq!(opened.is_err(), (sector..sector + 4096).contains(&end), "at {sector}");
         let Ok(opened) = opened else { continue };
         let own = opened.log.region(region(1));
@@ -172,4 +173,61 @@ fn only_the_same_entry_repairs_one_that_gc_has_gone_on_without() {
     assert_eq!(own.repair(&originals(4, 100)).expect("works"), 1);
     let opened = open(&crash(&disk));
     assert_eq!((opened.damage.len(), all(&opened.log, 1)), (0, originals(4, 100)));
+}
+
+#[test]
+fn a_segment_with_unknown_contents_is_left_alone_by_a_reader_and_kept_by_gc() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    for index in 1..4 {
+        append(&log, 1, &entries(1, index..index + 1, 100));
+    }
+    let disk = crash(&disk);
+    let directory = payload_at(&disk, 2) - 1;
+    disk.flip_bit(&file_name(1), directory, 0);
+    let read = Log::open_read_only(Arc::new(disk.clone())).expect("opens").expect("is there");
+    assert_eq!((read.unreadable.len(), disk.counters().writes), (1, 0));
+    assert!(read.log.gc().is_err());
+
+    scrub(&open(&disk).log);
+    let names = disk.list().expect("lists");
+    assert!(names.contains(&kept_file_name(1)) && !names.contains(&file_name(1)), "{names:?}");
+    assert!(open(&crash(&disk)).damage[&region(1)].is_state_lost);
+}
+
+#[test]
+fn a_chunk_that_ends_before_a_restart_leaves_the_later_records_valid() {
+    let options = Options { segment_size: 4 << 20 };
+    let disk = MemoryDisk::new();
+    let log = super::open_with(&disk, options).log;
+    let count = FOOTER_CHUNK_BYTES_MAX as u64 / 20;
+    for index in 1..=count {
+        append(&log, 1, &entries(1, index..index + 1, 20));
+    }
+    let disk = crash(&disk);
+    assert!(super::open_with(&disk, options).log.shared.copy_footer().expect("writes"));
+    let disk = crash(&disk);
+    let found = inspect(&disk, &mut |_| ()).expect("reads");
+    assert!(found.copied.0 < found.end.0 * 9 / 10, "{found:?}");
+    disk.flip_bit(&file_name(1), payload_at(&disk, 2) - 1, 0);
+    let opened = super::open_with(&disk, options);
+    assert_eq!((opened.unreadable, opened.damage.len()), (vec![], 0));
+    assert_eq!(opened.regions[&region(1)].last, id(1, count));
+}
+
+#[test]
+fn gc_waits_for_an_entry_however_much_garbage_there_is_already() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    fill(&log, 2, 100);
+    for index in 1..8 * HELD_SEGMENTS_MAX {
+        append(&log, 3, &entries(1, index..index + 1, 1_500));
+        log.compact(region(3), Index(index));
+    }
+    let payload = payload_at(&disk, 2);
+    disk.flip_bit(&file_name(1), payload, 0);
+    scrub(&log);
+    disk.flip_bit(&file_name(1), payload, 0);
+    scrub(&log);
+    assert_eq!(all(&log, 1), originals(2, 100));
 }
