@@ -27,7 +27,7 @@ use crate::limits::INSPECT_CACHE_BYTES;
 /// Engine and log of a stopped store, which are locked meanwhile.
 pub struct Salvage {
     engine: TreeEngine,
-    /// `None` if the folder is gone.
+    /// `None` if it is gone.
     log: Option<SalvagedLog>,
     store: Option<StoreId>,
     has_txns: bool,
@@ -66,7 +66,7 @@ impl Salvage {
         let has_txns = ident.is_some_and(|it| it.api != ApiVersion::V1Ttl);
         let log = match existing_folder(data_dir, LOG_FOLDER) {
             Err(InspectError::NoStore { .. }) => None,
-            path => Some(SalvagedLog::open(path?)?),
+            path => SalvagedLog::open(path?)?,
         };
         Ok(Self { engine, log, has_txns, store: ident.map(|it| it.store), regions })
     }
@@ -132,13 +132,14 @@ impl Salvage {
         let damaged = || self.regions.iter().filter(is_given_up).filter(|_| self.has_txns);
         // Durable before the loss is. The store tells the range journal at its next start.
         let mut marks = WriteBatch::new();
-        let entries = || entries.iter().filter(|it| !it.is_replicated);
-        for region in damaged().chain(entries().map(|it| &it.region).filter(|_| self.has_txns)) {
+        let entries = Vec::from_iter(entries.iter().filter(|it| !it.is_replicated));
+        for region in damaged().chain(entries.iter().map(|it| &it.region).filter(|_| self.has_txns))
+        {
             meta::save_salvaged(region.id, true, &mut marks);
         }
         self.engine.write(&marks)?;
         self.engine.flush()?;
-        self.log.iter().try_for_each(|log| log.give_up(entries()))?;
+        self.log.iter().try_for_each(|log| log.give_up(&entries))?;
         self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
         let mut deleted = 0;
         for region in damaged() {

@@ -5,6 +5,7 @@
 
 pub(super) mod region;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -100,7 +101,13 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
                 Loss { ranges: all.ranges - done.ranges, entries: all.entries - done.entries }
             ),
         };
-        if has_lost_votes { format!("{outcome}\n{LOST_VOTES}") } else { outcome }
+        let emptied = entries.iter().filter(|it| is_applied && !it.is_replicated);
+        let regions = BTreeSet::from_iter(emptied.map(|it| it.region.id));
+        let sweeps = regions.iter().map(|id| {
+            format!("Then run `kiva ctl region salvage {id}`: a commit may lack its value.")
+        });
+        let lines = [outcome].into_iter().chain(sweeps);
+        Vec::from_iter(lines.chain(has_lost_votes.then(|| LOST_VOTES.to_owned()))).join("\n")
     })?;
     Ok(ExitStatus::Done)
 }

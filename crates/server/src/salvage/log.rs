@@ -1,5 +1,6 @@
 //! The Raft log in the salvage of a stopped store.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -21,18 +22,27 @@ pub struct LostEntry {
     pub is_replicated: bool,
 }
 
-/// Log of a stopped store, opened as a start would.
-pub(super) struct SalvagedLog(OpenedLog);
+/// Log of a stopped store. Only [`Self::give_up`] writes to it.
+pub(super) struct SalvagedLog {
+    disk: Arc<FileDisk>,
+    path: PathBuf,
+    opened: OpenedLog,
+}
 
 impl SalvagedLog {
-    pub(super) fn open(path: PathBuf) -> Result<Self, InspectError> {
-        let opened = Log::open(Arc::new(FileDisk::open(&path)?), Options::default());
-        opened.map(Self).map_err(|source| InspectError::Log { path, source })
+    /// Returns `None` if the folder has no log.
+    pub(super) fn open(path: PathBuf) -> Result<Option<Self>, InspectError> {
+        let disk = Arc::new(FileDisk::open(&path)?);
+        match Log::open_read_only(disk.clone()) {
+            Ok(opened) => Ok(opened.map(|opened| Self { disk, path, opened })),
+            Err(source) => Err(InspectError::Log { path, source }),
+        }
     }
 
     /// Returns true if votes of any peer may be lost, or those of some regions.
     pub(super) fn has_lost_votes(&self) -> bool {
-        !self.0.unreadable.is_empty() || self.0.damage.values().any(|it| it.is_state_lost)
+        let OpenedLog { unreadable, damage, .. } = &self.opened;
+        !unreadable.is_empty() || damage.values().any(|it| it.is_state_lost)
     }
 
     /// Reads the entries after `applied`, and returns those that cannot be read.
@@ -42,7 +52,11 @@ impl SalvagedLog {
         applied: Index,
         mut is_replicated: bool,
     ) -> Vec<LostEntry> {
-        let log = self.0.log.region(region.id);
+        let log = self.opened.log.region(region.id);
+        // An excluded replica applies nothing, and the plan of its recovery tells what it lacks.
+        if !self.opened.unreadable.is_empty() || log.damage().is_some_and(|it| it.is_state_lost) {
+            return Vec::new();
+        }
         for index in (applied.next().max(log.first_index()).0..=log.last().index.0).map(Index) {
             let entries = log.entries(index, index.next(), 0);
             // The record of the region does not show the replicas that such an entry adds.
@@ -53,16 +67,23 @@ impl SalvagedLog {
         log.missing_entries(applied).into_iter().map(lost).collect()
     }
 
-    /// Tries the entries again, and replaces those that are still missing by empty ones.
-    pub(super) fn give_up<'a>(
-        &self,
-        lost: impl Iterator<Item = &'a LostEntry>,
-    ) -> Result<(), InspectError> {
-        let log = &self.0.log;
-        log.gc().map_err(std::io::Error::other)?;
+    /// Reads the entries once more, and replaces those that are still missing by empty ones.
+    pub(super) fn give_up(&self, lost: &[&LostEntry]) -> Result<(), InspectError> {
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let failed = |source| InspectError::Log { path: self.path.clone(), source };
+        let opened = Log::open(self.disk.clone(), Options::default()).map_err(failed)?;
+        if !opened.unreadable.is_empty() {
+            // A further write might seal their segment, which hides them from the next start.
+            return Err(io::Error::other("more of the log has become unreadable: try again").into());
+        }
         for LostEntry { region, id, .. } in lost {
-            let empty = Entry { index: id.index, term: id.term, payload: Payload::Empty };
-            log.region(region.id).repair(&[empty]).map_err(std::io::Error::other)?;
+            let log = opened.log.region(region.id);
+            if log.entries(id.index, id.index.next(), 0).is_err() {
+                let empty = Entry { index: id.index, term: id.term, payload: Payload::Empty };
+                log.repair(&[empty]).map_err(|error| failed(error.into()))?;
+            }
         }
         Ok(())
     }

@@ -115,8 +115,11 @@ fn a_store_that_has_lost_both_copies_of_a_directory_starts_and_gets_new_replicas
     let site = CrashedSite::new(3);
     site.flip_record_header(0);
     site.flip(0, |bytes| bytes.len() - 30);
-    let report = salvage(&site.store(0), &["--dry-run"]).done();
+    site.flip_entry(0, NEEDLES[0]);
+    let before = fs::read(site.segment(0)).unwrap();
+    let report = salvage(&site.store(0), &["--yes"]).done();
     assert!(report.contains("lost records of unknown regions"), "{report}");
+    assert!(fs::read(site.segment(0)).unwrap() == before, "the next start has to find them");
     site.assert_heals().wait_for_log("deleting an excluded replica");
 }
 
@@ -127,7 +130,10 @@ fn the_only_replica_gives_up_just_the_entry_that_it_cannot_read() {
     let refused = salvage(&site.store(0), &[]);
     assert!(refused.code == Some(1) && refused.stdout.contains("no good copy"), "{refused:?}");
     let report = salvage(&site.store(0), &["--yes"]).done();
-    assert!(report.contains("gave up 1 log entry"), "{report}");
+    assert!(
+        report.contains("gave up 1 log entry") && report.contains("region salvage"),
+        "{report}"
+    );
     let rest = site.rows.replace(&format!("r/1,{}\n", NEEDLES[1]), "");
     CrashedSite { rows: rest, ..site }.assert_heals();
 }
