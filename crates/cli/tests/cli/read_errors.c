@@ -1,6 +1,6 @@
-// Preloaded library that spoils reads of tables and blob files, as long as the file in FAIL_READS_IF
-// exists. If that has a path in it, only reads of this one. The sector with the offset FAIL_READS_AT
-// gives EIO, or zeros with FAIL_READS_WITH_ZEROS. For Linux with glibc.
+// Preloaded library that spoils reads as long as the file in FAIL_READS_IF exists: those of the file
+// whose path it has, or else of all tables and blob files of stores. The sector with the offset
+// FAIL_READS_AT gives EIO, or zeros with FAIL_READS_WITH_ZEROS. For Linux with glibc.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -22,8 +22,10 @@ static int is_failing(int file) {
     int is_one = read(control, only, sizeof only - 1) > 0;
     close(control);
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/store-") &&
-           strstr(path, "/tables/") && (!is_one || strcmp(path, only) == 0);
+    if (readlink(link, path, sizeof path - 1) <= 0) {
+        return 0;
+    }
+    return is_one ? strcmp(path, only) == 0 : strstr(path, "/store-") && strstr(path, "/tables/");
 }
 
 ssize_t pread64(int file, void *buffer, size_t count, off64_t offset) {

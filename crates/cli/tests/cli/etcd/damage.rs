@@ -61,6 +61,33 @@ async fn a_damaged_leader_heals_and_its_leases_expire() {
     etcd.snapshot().await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_leader_with_a_bad_sector_heals_and_its_leases_expire() {
+    let mut members = Members::start(3, "");
+    let switch = members.path("failing");
+    let preload = crate::process::preload("read_errors", members.directory.path());
+    let script = format!("{preload}; export FAIL_READS_IF={switch:?} FAIL_READS_AT=100000");
+    for at in 0..3 {
+        members.take(at).signal(Signal::TERM);
+        members.start_after(at, &script);
+    }
+    let [leader, ..] = members.roles().await;
+    let etcd = members.client(leader).await;
+    let file = fill_leased(&members, 3, &etcd).await.remove(leader).canonicalize().unwrap();
+    std::fs::write(&switch, file.as_os_str().as_encoded_bytes()).unwrap();
+    // Reads of the page cache do not fail.
+    kiva_durable::DeviceFile::open(&file).unwrap().evict();
+
+    let count = RangeRequest { count_only: true, ..prefix("k") };
+    eventually(async || etcd.try_range(count.clone()).await.ok().filter(|it| it.count == 0)).await;
+    let address = members.address(leader);
+    eventually(async || (monitoring::get(&address, "/health").0 == 200).then_some(())).await;
+    let before = etcd.range(RangeRequest { revision: 2, ..prefix("k") }).await;
+    assert!(before.kvs.iter().map(|it| it.value.clone()).eq((0..KEYS).map(value)));
+    assert!(scrape(&address)["kiva_engine_damaged_files_total"] > 0.0);
+}
+
 #[tokio::test]
 async fn a_member_starts_with_damage_in_all_its_files_and_heals() {
     let mut members = Members::start(3, "");

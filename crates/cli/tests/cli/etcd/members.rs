@@ -114,6 +114,13 @@ impl Members {
         self.servers[at] = Some(Server::start(&words));
     }
 
+    /// Starts one member that is down, after commands of a shell.
+    #[cfg(target_os = "linux")]
+    pub(super) fn start_after(&mut self, at: usize, script: &str) {
+        let words: Vec<_> = self.commands[at].split_whitespace().collect();
+        self.servers[at] = Some(Server::start_after(script, &words));
+    }
+
     /// Starts a member that is down, and waits until its log has these words.
     pub(super) fn start_until_log(&self, at: usize, words: &str) -> Server {
         Server::start_until_log(&Vec::from_iter(self.commands[at].split_whitespace()), words)

@@ -204,9 +204,9 @@ fn a_range_deletion_ends_the_loss_of_a_key_that_was_written_again() {
     let files = tree.engine.client_files();
     let values = files.iter().max_by_key(|file| fs::metadata(file).expect("exists").len());
     flip_bit(values.expect("has files"), 3);
-    assert!(try_get(&tree, 0).is_err());
+    let number = (0..400).find(|number| try_get(&tree, *number).is_err()).expect("is damaged");
     tree.settle();
-    tree.write(|batch| batch.put(Cf::Default, &key(0), b"new"));
+    tree.write(|batch| batch.put(Cf::Default, &key(number), b"new"));
     let lost = tree.engine.lost_ranges().remove(0);
     tree.write(|batch| batch.delete_range(Cf::Default, &lost.range));
     // Only what the engine has asked for.
