@@ -109,6 +109,8 @@ impl TestProgram {
             let run = |environment: &[(&str, &str)]| {
                 let mut alone = self.command(root, 1);
                 alone.args(["--exact", name, "--test-threads=1"]).envs(environment.to_vec());
+                // A property that fails for want of a thread is no regression.
+                alone.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
                 // No pipes: the process that enforces the limit keeps them open for a second.
                 alone.stdout(Stdio::null()).stderr(Stdio::null());
                 timed(|| alone.status().is_ok_and(|status| status.success()))
