@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
@@ -220,9 +220,17 @@ impl ProcessCluster {
         self.nodes[&node].log.text()
     }
 
-    /// Returns the logs of all nodes.
-    pub(crate) fn logs(&self) -> String {
-        self.nodes.values().map(|node| node.log.text()).collect()
+    /// Waits for some words in the log of any node, which arrives through a pipe. Returns false if
+    /// they do not come.
+    pub(crate) fn wait_for_log(&self, words: &str) -> bool {
+        let began = Instant::now();
+        while !self.nodes.values().any(|node| node.log.text().contains(words)) {
+            if began.elapsed() > START_TIMEOUT {
+                return false;
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+        true
     }
 
     /// Sends SIGKILL to a node. Fails if it had exited by itself.

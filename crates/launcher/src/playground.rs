@@ -84,10 +84,9 @@ impl Playground {
 
     /// Fails unless the stores have recognised a client of this kind, such as `Go`.
     pub fn check_recognised(&self, kind: &str) -> Result<()> {
-        let log = self.cluster.lock().expect("no panic").logs();
-        let kinds = log.lines().filter_map(|line| line.split("serving a client of kind ").nth(1));
-        let kinds = Vec::from_iter(kinds);
-        ensure!(kinds.contains(&kind), "the stores have recognised {kinds:?}, and not {kind}");
+        let words = format!("serving a client of kind {kind}\n");
+        let is_logged = self.cluster.lock().expect("no panic").wait_for_log(&words);
+        ensure!(is_logged, "the stores have recognised no client of kind {kind}");
         Ok(())
     }
 
