@@ -4,7 +4,10 @@ Usage: scenarios.py GO_WRITER ETCD SCENARIO, in new network and mount namespaces
 depends only on counts, because pauses depend on the machine.
 """
 
+import base64
 import json
+import os
+import random
 import shutil
 import signal
 import string
@@ -13,7 +16,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import pairwise, product
+from itertools import chain, count, pairwise, product
 from pathlib import Path
 
 from zones import (
@@ -229,6 +232,44 @@ def full_disk(zones: Zones) -> bool:
     return refusing + leads == 0
 
 
+def freed_disk(zones: Zones) -> bool:
+    """The only store fills a disk of 512 MiB, and a part of its rows is deleted, twice."""
+    disk = zones.directory / "disk"
+    disk.mkdir()
+    shell(f"mount -t tmpfs -o size=512m tmpfs {disk}")
+    (zones.directory / "store.toml").write_text(f"[store]\nmemory-bytes = {128 << 20}")
+    zones.start("member", KIVA, "scheduler", "--name", "1", "--data-dir", "member")
+    store = ["store", "--data-dir", str(disk / "store"), "--config", "store.toml"]
+    zones.start("store", KIVA, *store, "--schedulers", MEMBERS)
+    zones.wait_for("a region", lambda: ctl("txn", "put", "k", 1))
+    ctl("config", "set", "gc-life-ms", 10_000)
+    rows: list[str] = []
+    numbers = count()
+
+    def writes_rows() -> bool:
+        keys = [f"{random.getrandbits(32):08x}/{next(numbers)}" for _ in range(250)]
+        values = [base64.b64encode(os.urandom(3_000)).decode() for _ in keys]
+        pairs = chain.from_iterable(zip(keys, values, strict=True))
+        is_written = try_ctl("--timeout=10", "txn", "put", *pairs).returncode == 0
+        rows.extend(keys if is_written else [])
+        return is_written
+
+    for share in [4, 6]:
+        while writes_rows():
+            pass
+        log = sum(it.stat().st_size for it in (disk / "store/log").iterdir())
+        show(f"MiB of log beside {len(rows)} rows of 4 kB", log >> 20, 128)
+        deleted = rows[::share]
+        del rows[::share]
+        for first in range(0, len(deleted), 1_000):
+            ctl("txn", "delete", *deleted[first : first + 1_000])
+        start = time.monotonic()
+        zones.wait_for("writes", writes_rows)
+        show(f"seconds after deleting 1 row in {share}", round(time.monotonic() - start), 60)
+    shell(f"umount --lazy {disk}")
+    return True
+
+
 def main() -> None:
     scenarios = [
         rolling_restart,
@@ -238,6 +279,7 @@ def main() -> None:
         etcd_restarts,
         preferred_store,
         full_disk,
+        freed_disk,
     ]
     scenario = {it.__name__: it for it in scenarios}[SCENARIO]
     shell("ip link set lo up mtu 1500 gso_max_size 1500")

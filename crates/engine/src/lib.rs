@@ -88,11 +88,11 @@ pub trait Engine: Send + Sync {
     /// least these. Slow: call it on a background thread.
     fn flush(&self) -> Result<(), EngineError>;
 
-    /// Frees disk space without needing much itself, and returns the number of bytes freed: for a
-    /// nearly full disk. Looks for ranges that are mostly or fully deleted, and may leave some for
-    /// another call once it has freed any. Slow: call it on a background thread.
-    fn reclaim_space(&self) -> Result<u64, EngineError> {
-        Ok(0)
+    /// Flushes if it can, and frees the disk space of dead data without needing much itself.
+    /// Returns the number of bytes freed, and may leave some for another call once it has freed
+    /// any. Slow: call it on a background thread.
+    fn reclaim_space(&self, _effort: ReclaimEffort) -> Result<u64, EngineError> {
+        self.flush().map(|()| 0)
     }
 
     /// Merges the first part of a range into the last level, which drops its dead data and passes
@@ -146,6 +146,15 @@ pub trait Engine: Send + Sync {
     fn stats(&self) -> stats::EngineStats {
         stats::EngineStats::default()
     }
+}
+
+/// Amount of copying that [`Engine::reclaim_space`] accepts for each freed byte.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReclaimEffort {
+    /// A few bytes.
+    Moderate,
+    /// Dozens of bytes, if nothing is cheaper: for a disk so full that it refuses writes.
+    Utmost,
 }
 
 /// Read-only view of all families at one sequence number. Keys and values share the engine's

@@ -226,6 +226,9 @@ pub const DEAD_SHARE_CHEAP: f64 = 0.75;
 /// Share of dead data from which a table is rewritten when space is reclaimed on request.
 pub const DEAD_SHARE_RECLAIM: f64 = 0.2;
 
+/// Share of dead data, and of garbage, that even a full disk keeps: the error of the estimates.
+pub const DEAD_SHARE_FULL_DISK: f64 = 0.02;
+
 /// Interval at which an engine looks for dead data, and scrubs.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -67,7 +67,8 @@ use self::write::ingest;
 use self::write::memtable::Memtable;
 use crate::stats::EngineStats;
 use crate::{
-    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, Size, WriteBatch,
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, LostRange, ReclaimEffort, Size,
+    WriteBatch,
 };
 
 /// Position of an operation in the order of all writes.
@@ -392,8 +393,8 @@ impl Engine for TreeEngine {
         self.shared.flush()
     }
 
-    fn reclaim_space(&self) -> Result<u64> {
-        self.shared.reclaim_space()
+    fn reclaim_space(&self, effort: ReclaimEffort) -> Result<u64> {
+        self.shared.reclaim_space(effort)
     }
 
     fn begin_ingestion(&self) -> Box<dyn Ingestion> {

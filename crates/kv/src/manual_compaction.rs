@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Key, KeyRange};
-use kiva_engine::{Cf, Engine, EngineError};
+use kiva_engine::{Cf, Engine, EngineError, ReclaimEffort};
 
 /// Compaction of the raw and the transactional keys with a prefix each.
 pub struct ManualCompaction {
@@ -49,7 +49,7 @@ impl ManualCompaction {
             return Ok(self.progress(engine, 0, &[]));
         };
         let Some((cf, range)) = self.rest_of(number, &position[1..]) else {
-            let has_more = engine.reclaim_space()? > 0;
+            let has_more = engine.reclaim_space(ReclaimEffort::Moderate)? > 0;
             let position = if has_more { position.clone() } else { Bytes::new() };
             return Ok(CompactionProgress { position, remaining_bytes: 0 });
         };

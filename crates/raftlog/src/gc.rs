@@ -47,6 +47,11 @@ pub enum GcStep {
         /// Bytes of rewritten entries.
         rewritten_bytes: u64,
     },
+    /// A prepared file was removed, because the disk is nearly full.
+    Released {
+        /// Number of the segment.
+        segment: u32,
+    },
 }
 
 impl Shared {
@@ -65,7 +70,7 @@ impl Shared {
             self.drop_segment(&segment)?;
             return Ok(Some(GcStep::Dropped { segment: segment.number, rewritten_bytes }));
         }
-        self.prepare_segment()
+        self.release_spare()?.map_or_else(|| self.prepare_segment(), |step| Ok(Some(step)))
     }
 
     /// Returns the oldest segment, if it is worth freeing.
@@ -247,7 +252,7 @@ impl Shared {
         self.segments.write().ignore_poison().remove(&segment.number);
         LogCounters::add(&self.counters.segments_dropped, 1);
         let mut spares = self.spares.lock().ignore_poison();
-        let is_wanted = spares.ready.len() < SEGMENTS_PREPARED_MAX
+        let is_wanted = spares.ready.len() < self.spares_max()
             && segment.size == self.options.segment_size
             // It may have a bad sector.
             && segment.number > self.damaged_segment();
@@ -268,6 +273,24 @@ impl Shared {
             removed.and_then(|()| self.disk.sync_directory())
         };
         freed.map_err(|error| self.fail(error))
+    }
+
+    /// Returns the most prepared files to keep. A nearly full disk keeps one, for the deletes.
+    fn spares_max(&self) -> usize {
+        if self.disk_space.is_low() { 1 } else { SEGMENTS_PREPARED_MAX }
+    }
+
+    /// Removes the last prepared file, if there are too many.
+    fn release_spare(&self) -> Result<Option<GcStep>, LogWriteError> {
+        let mut spares = self.spares.lock().ignore_poison();
+        if spares.ready.len() <= self.spares_max() {
+            return Ok(None);
+        }
+        spares.ready.pop_back();
+        spares.next -= 1;
+        let removed = self.disk.remove(&segment::file_name(spares.next));
+        removed.and_then(|()| self.disk.sync_directory()).map_err(|error| self.fail(error))?;
+        Ok(Some(GcStep::Released { segment: spares.next }))
     }
 
     /// Prepares a segment file, if there is none. A full disk is not an error yet: the current

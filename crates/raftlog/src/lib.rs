@@ -400,7 +400,7 @@ impl Log {
         self.shared.compact(region, upto);
     }
 
-    /// Runs one step of GC: prepares a segment, or frees the oldest one. To be called by a
+    /// Runs one step of GC: prepares a segment, or frees one. To be called by a
     /// background thread until it returns `None`. Writes continue meanwhile.
     pub fn gc(&self) -> Result<Option<GcStep>, LogWriteError> {
         self.shared.gc()

@@ -82,6 +82,7 @@ pub mod consistency_check;
 pub mod digest;
 pub mod flashback;
 pub mod flaw;
+pub mod full_disk;
 pub mod gc_watermark;
 pub mod handover;
 mod ingest;

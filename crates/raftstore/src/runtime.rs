@@ -26,12 +26,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kiva_base::{Clock, IgnorePoison, Moment};
-use kiva_engine::{Engine, EngineError, Health};
+use kiva_engine::{Engine, Health};
 use kiva_raftlog::limits::SYNCS_MAX;
 use kiva_raftlog::{Log, LogWriteError};
 
 use crate::apply::ApplyLoop;
 use crate::apply::queue::{ApplyQueue, EngineWork};
+use crate::full_disk::SpaceReclaimer;
 use crate::limits::{
     APPLY_TIME_MAX, DIGEST_BYTES_PER_SECOND, DISK_SPACE_CHECK_INTERVAL, FLUSH_CHECK_INTERVAL,
     FLUSH_INTERVAL, FLUSH_LOG_BYTES, LOG_DELETE_PAUSE, SHUTDOWN_GRACE,
@@ -560,8 +561,8 @@ fn watch_disk_space(log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
 }
 
 /// Flushes when the log has grown or enough time has passed, and before shutdown. Marks an idle
-/// log, which confirms that its content was durable, and scrubs it. While the disk is nearly full,
-/// each write is followed by an attempt to reclaim space: it can only be a delete.
+/// log, which confirms that its content was durable, and scrubs it. Reclaims space while the
+/// disk is nearly full.
 fn flush(
     engine: &dyn Engine,
     log: &Log,
@@ -573,7 +574,7 @@ fn flush(
     let mut previous = log.position();
     let mut forced = flushed;
     let mut flushes = 0;
-    let mut searched = None;
+    let mut reclaimer = SpaceReclaimer::default();
     loop {
         let is_over =
             !matches!(stopped.recv_timeout(FLUSH_CHECK_INTERVAL), Err(RecvTimeoutError::Timeout));
@@ -597,16 +598,7 @@ fn flush(
         } else {
             Ok(())
         };
-        searched = searched.filter(|_| log.is_disk_space_low());
-        let done = if log.is_disk_space_low() && searched != Some(now) && !is_over {
-            done.and_then(|()| {
-                // If something was reclaimed there may be more.
-                searched = (reclaim_disk_space(engine)? == 0).then_some(now);
-                Ok(())
-            })
-        } else {
-            done
-        };
+        let done = if is_over { done } else { done.and_then(|()| reclaimer.step(engine, log)) };
         let is_idle = now == previous || is_over;
         let done =
             if is_idle { done.and_then(|()| Ok(log.mark_durable().map(drop)?)) } else { done };
@@ -623,15 +615,6 @@ fn flush(
         }
         previous = log.position();
     }
-}
-
-/// Drops deleted data. Returns the number of bytes reclaimed.
-fn reclaim_disk_space(engine: &dyn Engine) -> Result<u64, EngineError> {
-    let freed = engine.reclaim_space()?;
-    if freed > 0 {
-        tracing::info!(bytes = freed, "reclaimed disk space of deleted data");
-    }
-    Ok(freed)
 }
 
 #[cfg(test)]

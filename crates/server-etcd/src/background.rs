@@ -8,7 +8,7 @@ use futures_util::future::{OptionFuture, join, join4};
 use kiva_base::{ClusterVersion, KeyRange};
 use kiva_control::limits::ETCD_LEADERLESS_MAX;
 use kiva_control::member::EtcdUpkeep;
-use kiva_engine::{Cf, Engine, EngineError};
+use kiva_engine::{Cf, Engine, EngineError, ReclaimEffort};
 use kiva_etcd::limits::TICK;
 use kiva_raftstore::meta::raise_cluster_version;
 use kiva_server_rpc::runtime::blocking;
@@ -52,7 +52,7 @@ impl EtcdGroup {
     async fn reclaim_space(&self) -> Result<(), EngineError> {
         let engine = self.engine.clone();
         blocking(move || {
-            while engine.reclaim_space()? > 0 {}
+            while engine.reclaim_space(ReclaimEffort::Moderate)? > 0 {}
             Ok(())
         })
         .await

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kiva_base::KeyRange;
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
-use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, ReclaimEffort, WriteBatch};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -300,7 +300,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                 memory.compact().expect("compacts");
             }
             Step::Reclaim => {
-                tree.reclaim_space().expect("frees disk space");
+                tree.reclaim_space(ReclaimEffort::Utmost).expect("frees disk space");
             }
             Step::Reopen => {
                 // The directory stays locked while snapshots are alive.

@@ -15,7 +15,7 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{
     Cf, CompactionFilter, CompactionFilterFactory, Engine, EngineError, EngineSnapshot,
-    FilterDecision, Health, Order, WriteBatch,
+    FilterDecision, Health, Order, ReclaimEffort, WriteBatch,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -121,13 +121,17 @@ fn fully_deleted_tables_are_dropped_without_a_compaction() {
     }
     let range = |start: &str, end: &str| KeyRange::new(start.to_owned(), end.to_owned()).unwrap();
     let size = |range: &KeyRange| engine.approximate_size(Cf::Default, range).bytes;
-    assert_eq!(engine.reclaim_space().expect("looks"), 0, "all entries are live");
+    assert_eq!(
+        engine.reclaim_space(ReclaimEffort::Moderate).expect("looks"),
+        0,
+        "all entries are live"
+    );
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Default, &range("g", "s"));
     engine.write(&batch).expect("writes");
     let before = all(&*engine.snapshot());
     let reader = engine.snapshot();
-    assert!(engine.reclaim_space().expect("frees") >= 700_000);
+    assert!(engine.reclaim_space(ReclaimEffort::Moderate).expect("frees") >= 700_000);
     // The last table still has live keys.
     assert!(size(&range("h", "o")) < 10_000 && size(&range("p", "x")) > 600_000);
     assert_eq!((all(&*reader), all(&*engine.snapshot())), (before.clone(), before.clone()));
@@ -143,7 +147,11 @@ fn sparse_tables_are_compacted_where_no_other_compaction_fits() {
     let keys = || (0..4_000_u32).map(u32::to_be_bytes);
     let items = keys().map(|key| item(Cf::Write, &key, noise(u32::from_be_bytes(key), 1_000)));
     ingest(&engine, items);
-    assert_eq!(engine.reclaim_space().expect("looks"), 0, "all entries are live");
+    assert_eq!(
+        engine.reclaim_space(ReclaimEffort::Moderate).expect("looks"),
+        0,
+        "all entries are live"
+    );
     let mut batch = WriteBatch::new();
     for key in keys().filter(|key| key[3] % 5 > 0) {
         batch.delete(Cf::Write, &key);
@@ -151,9 +159,13 @@ fn sparse_tables_are_compacted_where_no_other_compaction_fits() {
     engine.write(&batch).expect("writes");
     let left = all(&*engine.snapshot());
     let reader = engine.snapshot();
-    assert!(engine.reclaim_space().expect("frees") > 3_000_000);
+    assert!(engine.reclaim_space(ReclaimEffort::Moderate).expect("frees") > 3_000_000);
     assert!(engine.approximate_size(Cf::Write, &KeyRange::ALL).bytes < 1_000_000);
-    assert_eq!(engine.reclaim_space().expect("looks"), 0, "no space is left to free");
+    assert_eq!(
+        engine.reclaim_space(ReclaimEffort::Moderate).expect("looks"),
+        0,
+        "no space is left to free"
+    );
     let same =
         |snapshot: &dyn EngineSnapshot| assert!(all(snapshot) == left, "something has changed");
     same(&*reader);
@@ -253,7 +265,7 @@ fn a_small_disk_is_filled_and_emptied() {
         batch.delete(Cf::Default, &key(number));
         engine.write(&batch).expect("writes");
         if number % 4_000 == 0 {
-            engine.reclaim_space().expect("checks the disk space");
+            engine.reclaim_space(ReclaimEffort::Moderate).expect("checks the disk space");
         }
     }
     let least = small_disk::LEAST.load(Ordering::Relaxed);

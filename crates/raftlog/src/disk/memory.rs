@@ -71,6 +71,7 @@ struct State {
     older_names: Vec<Names>,
     /// Capacity in bytes; `None` is unlimited.
     capacity: Option<u64>,
+    is_nearly_full: bool,
     /// Error at the capacity limit.
     full: FullReason,
     failing: BTreeSet<DiskOperation>,
@@ -215,6 +216,11 @@ impl MemoryDisk {
         state.full = FullReason::Disk;
     }
 
+    /// Lets the disk report that only its reserve is left, or ends that. No operation fails.
+    pub fn set_nearly_full(&self, is_nearly_full: bool) {
+        self.lock().is_nearly_full = is_nearly_full;
+    }
+
     /// Limits the total size by a quota. Operations beyond it fail with `QuotaExceeded`.
     pub fn set_quota(&self, bytes: u64) {
         let mut state = self.lock();
@@ -236,7 +242,8 @@ impl MemoryDisk {
         contents.flip_bit(offset, bit);
     }
 
-    /// Makes the reads of these bytes of a file fail, and of no others.
+    /// Makes the reads of these bytes of a file fail, and of no others. A write to them ends that,
+    /// as a disk then remaps the sector.
     ///
     /// # Panics
     /// If the file does not exist.
@@ -328,7 +335,8 @@ impl Disk for MemoryDisk {
     fn space(&self) -> io::Result<Space> {
         let state = self.lock();
         state.check_alive()?;
-        Ok(Space { total: state.capacity.unwrap_or(u64::MAX), free: state.free() })
+        let free = if state.is_nearly_full { state.free().min(1 << 30) } else { state.free() };
+        Ok(Space { total: state.capacity.unwrap_or(u64::MAX), free })
     }
 }
 
@@ -446,6 +454,10 @@ impl DiskFile for MemoryFile {
         let fault = state.next_fault(DiskOperation::Write);
         let full = state.full;
         let end_max = state.end_max(self.number);
+        let bad = &mut state.files.get_mut(&self.number).expect("it is open").bad_sector;
+        if bad.start.max(offset) < bad.end.min(offset.saturating_add(bytes.len() as u64)) {
+            *bad = 0..0;
+        }
         let contents = state.contents(self.number);
         match fault {
             InjectedFault::None if offset.saturating_add(bytes.len() as u64) > end_max => {

@@ -275,6 +275,29 @@ fn a_disk_too_full_for_a_spare_segment_is_no_failure() {
     assert!(log.gc().expect("prepares").is_some());
 }
 
+#[test]
+fn a_nearly_full_disk_gets_back_all_idle_segments_but_one() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    let fill = |from: u64| {
+        for index in from..from + 40 {
+            append(&log, 1, &entries(1, index..index + 1, 1_000));
+        }
+        log.compact(region(1), Index(from + 39));
+        collect_all(&log);
+        disk.list().expect("lists").len()
+    };
+    assert_eq!(fill(1), 3);
+    disk.set_capacity(3 * SMALL.segment_size);
+    assert!(log.refresh_disk_space().expect("measures"));
+    collect_all(&log);
+    assert_eq!(disk.list().expect("lists").len(), 2);
+    // Not measured again, so the disk still counts as full.
+    disk.set_capacity(u64::MAX);
+    assert_eq!(fill(41), 2);
+    assert_eq!(open(&crash(&disk)).regions[&region(1)].last, id(1, 80));
+}
+
 /// Covers OPT-async-io-error.
 #[test]
 fn a_failed_sync_is_final() {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Compaction, CompactionOutcome};
+use crate::ReclaimEffort;
 use crate::tree::Shared;
 use crate::tree::error::{Result, io_error};
 use crate::tree::span::KeySpan;
@@ -64,7 +65,7 @@ impl Shared {
         done.inspect_err(|error| self.store.reports.on_error(error))?;
         if fits {
             Ok(Some(KeySpan { start: end, ..span.clone() }).filter(|rest| !rest.is_empty()))
-        } else if self.reclaim_space()? > 0 {
+        } else if self.reclaim_space(ReclaimEffort::Moderate)? > 0 {
             Ok(Some(span.clone()))
         } else {
             Err(io_error("compact", &self.path, io::ErrorKind::StorageFull.into()))

@@ -14,8 +14,11 @@ use super::Compaction;
 use super::dead_data::EngineLoad;
 use super::merge::open_inputs;
 use super::picker::CompactionPicker;
+use crate::ReclaimEffort;
 use crate::knobs::{L0_RUNS_URGENT, RECLAIM_REWRITES_MAX};
-use crate::limits::{DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, RECLAIM_SPACE_SHARE};
+use crate::limits::{
+    DEAD_SHARE_FULL_DISK, DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM, RECLAIM_SPACE_SHARE,
+};
 use crate::tree::error::Result;
 use crate::tree::format::table::Sstable;
 use crate::tree::read::merging_iter::{MergedEntry, MergingIter};
@@ -26,14 +29,21 @@ use crate::tree::{Options, Shared};
 
 impl Shared {
     /// See [`Engine::reclaim_space`](crate::Engine::reclaim_space).
-    pub(crate) fn reclaim_space(&self) -> Result<u64> {
+    pub(crate) fn reclaim_space(&self, effort: ReclaimEffort) -> Result<u64> {
         let before = self.versions.lock().ignore_poison().usage.bytes;
         // Without space for compactions each flush adds a run, so recent deletes may have to wait.
         if self.views.current().version.l0_runs() <= L0_RUNS_URGENT.get() {
             self.flush()?;
         }
         let flushed = self.versions.lock().ignore_poison().usage.bytes;
-        let done = self.rewrite_sparse_tables(flushed).and_then(|()| self.collect_garbage(flushed));
+        let reclaim = |dead_share, garbage_share| {
+            self.rewrite_sparse_tables(dead_share, flushed)?;
+            self.collect_garbage(garbage_share, flushed)
+        };
+        let mut done = reclaim(DEAD_SHARE_RECLAIM, GARBAGE_SHARE_RECLAIM);
+        if effort == ReclaimEffort::Utmost && self.freed_since(flushed) == 0 {
+            done = done.and_then(|()| reclaim(DEAD_SHARE_FULL_DISK, DEAD_SHARE_FULL_DISK));
+        }
         if let Err(error) = done {
             self.on_background_error(error)?;
         }
@@ -48,13 +58,14 @@ impl Shared {
             return Ok(false);
         }
         let before = self.versions.lock().ignore_poison().usage.bytes;
-        self.rewrite_sparse_tables(before)?;
+        self.rewrite_sparse_tables(DEAD_SHARE_RECLAIM, before)?;
         Ok(self.freed_since(before) > 0)
     }
 
-    fn rewrite_sparse_tables(&self, before: u64) -> Result<()> {
+    fn rewrite_sparse_tables(&self, dead_share: f64, before: u64) -> Result<()> {
         while self.measure_next(EngineLoad::Idle)? {}
-        let places = sparse_candidates(&self.views.current().version, self.store.options.now());
+        let now = self.store.options.now();
+        let places = sparse_candidates(&self.views.current().version, dead_share, now);
         let mut rewrites = 0;
         for (height, key) in places {
             let version = self.views.current().version.clone();
@@ -62,7 +73,7 @@ impl Shared {
             // Measuring reads tables, so it does not keep other compactions out. One of them may
             // replace the table meanwhile.
             let job = Compaction::rewrite(&version, height, &table);
-            let live_bytes = live_bytes_if_sparse(&job, &self.store.options)?;
+            let live_bytes = live_bytes_if_sparse(&job, dead_share, &self.store.options)?;
             // They would keep the old files.
             drop((job, version));
             if live_bytes.is_some_and(|bytes| bytes <= self.reclaim_budget()) {
@@ -78,11 +89,11 @@ impl Shared {
         Ok(())
     }
 
-    fn collect_garbage(&self, before: u64) -> Result<()> {
+    fn collect_garbage(&self, share_max: f64, before: u64) -> Result<()> {
         let pick = |versions: &VersionSet| {
             let mut picker =
                 CompactionPicker::new(versions, &self.store.options, self.reclaim_budget());
-            picker.pick_garbage(GARBAGE_SHARE_RECLAIM)
+            picker.pick_garbage(share_max)
         };
         let mut rewrites = 0;
         while !self.has_done_enough(rewrites, before) && self.run_alone(pick)? {
@@ -108,12 +119,16 @@ impl Shared {
 
 /// Returns the tables that may be sparse by the statistics, the lowest first. They are named by
 /// height and key, because holding them would keep their files.
-fn sparse_candidates(version: &TreeVersion, now: Option<u64>) -> Vec<(Height, Bytes)> {
+fn sparse_candidates(
+    version: &TreeVersion,
+    dead_share: f64,
+    now: Option<u64>,
+) -> Vec<(Height, Bytes)> {
     let may_be_sparse = |(height, table): &(Height, &Arc<Sstable>)| {
         let [above, _] = version.around(*height, &table.span);
         let hidden: u64 = above.filter_map(|table| table.stats.hidden_bytes()).sum();
         let dead_max = hidden + table.stats.expired_bytes(now);
-        dead_max as f64 >= DEAD_SHARE_RECLAIM * table.totals.data_bytes() as f64
+        dead_max as f64 >= dead_share * table.totals.data_bytes() as f64
             && !version.is_pinned_in(&table.span)
     };
     let tables = version.tables().rev().filter(may_be_sparse);
@@ -122,7 +137,11 @@ fn sparse_candidates(version: &TreeVersion, now: Option<u64>) -> Vec<(Height, By
 
 /// Estimates the size of a rewritten table, if enough of its data is dead. That goes by bytes: a
 /// few deletes may hide most of them.
-fn live_bytes_if_sparse(job: &Compaction, options: &Options) -> Result<Option<u64>> {
+fn live_bytes_if_sparse(
+    job: &Compaction,
+    dead_share: f64,
+    options: &Options,
+) -> Result<Option<u64>> {
     let now = options.now();
     let is_expired = |key: &[u8], header: Option<&[u8]>| {
         let factory = options.compaction_filter.as_ref()?;
@@ -144,5 +163,5 @@ fn live_bytes_if_sparse(job: &Compaction, options: &Options) -> Result<Option<u6
         total += entry.cursor.file_bytes()?.iter().sum::<f64>();
     }
     let dead = total - live[0] - live[1];
-    Ok((dead >= DEAD_SHARE_RECLAIM * total).then_some(live[0] as u64))
+    Ok((dead >= dead_share * total).then_some(live[0] as u64))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kiva_base::{ClusterVersion, split_mix};
 use kiva_engine::limits::{L0_RUNS_STOP, L0_RUNS_URGENT, MANIFEST_SCRUB_INTERVAL};
 use kiva_engine::tree::EngineLoad;
-use kiva_engine::{EngineError, Health};
+use kiva_engine::{EngineError, Health, ReclaimEffort};
 
 use super::*;
 
@@ -151,7 +151,7 @@ fn an_outage_costs_nothing_whatever_its_cause_and_however_long_it_lasts() {
         }
         assert!(tree.engine.stats().l0_runs <= L0_RUNS_URGENT, "{outage:?}");
         tree.engine.compact().expect("compacts what it can");
-        tree.engine.reclaim_space().expect("reclaims what it can");
+        tree.engine.reclaim_space(ReclaimEffort::Utmost).expect("reclaims what it can");
         let tree = SteppedTree::open(tree.close(), options);
         assert!(!tree.engine.lost_ranges().is_empty(), "{outage:?} is known after a restart");
         assert_eq!(tree.engine.health(), Health::Good);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kiva_base::{ClusterVersion, split_mix};
+use kiva_engine::ReclaimEffort;
 use kiva_engine::tree::{Compression, EngineLoad};
 
 use super::*;
@@ -238,7 +239,7 @@ fn a_full_disk_gets_back_the_space_of_deleted_and_of_expired_data() {
     let free_bytes = |path: &Path| Some(6_100_000_u64.saturating_sub(disk_bytes(path)));
     let mut aging = with_files(Options { free_bytes, ..options() });
     aging.delete(|_, value| value.len() > 1_000);
-    while aging.tree.engine.reclaim_space().expect("runs") > 0 {}
+    while aging.tree.engine.reclaim_space(ReclaimEffort::Moderate).expect("runs") > 0 {}
     assert!(disk_bytes(aging.tree.engine.path()) < SLACK_BYTES);
     for number in 1_000..31_000 {
         aging.put(number, 190, 1);
@@ -246,6 +247,33 @@ fn a_full_disk_gets_back_the_space_of_deleted_and_of_expired_data() {
     aging.tree.settle();
     aging.set_time(1);
     aging.check_idle("expired");
+}
+
+#[test]
+fn a_full_disk_gets_back_the_space_of_a_few_scattered_deletes() {
+    let free_bytes = |path: &Path| Some(6_000_000_u64.saturating_sub(disk_bytes(path)));
+    // In tables, and in blob files.
+    for size in [200, 20_000] {
+        let mut aging = AgingTree::new(Options { table_bytes: 256 << 10, free_bytes, ..options() });
+        for number in 0..4_000_000 / size {
+            aging.put(number, size as usize, 0);
+        }
+        aging.tree.settle();
+        aging.tree.engine.compact().expect("compacts");
+        let full = disk_bytes(aging.tree.engine.path());
+        aging.delete(|number, _| number % 12 == 0);
+        let engine = &aging.tree.engine;
+        let reclaim = |effort| {
+            while engine.reclaim_space(effort).expect("runs") > 0 {}
+            full.saturating_sub(disk_bytes(engine.path()))
+        };
+        assert!(reclaim(ReclaimEffort::Moderate) < full / 50, "{size}");
+        assert!(reclaim(ReclaimEffort::Utmost) > full / 20, "{size}");
+        let written = engine.stats().written_bytes;
+        reclaim(ReclaimEffort::Utmost);
+        assert_eq!(engine.stats().written_bytes, written, "{size}: it has come to rest");
+        aging.check_idle("afterwards");
+    }
 }
 
 #[test]

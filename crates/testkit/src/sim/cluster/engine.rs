@@ -12,7 +12,7 @@ use kiva_base::{KeyRange, RegionId};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::stats::WriteJob;
 use kiva_engine::tree::{EngineLoad, Options, TreeEngine, TreeStep};
-use kiva_engine::{Cf, CompactionFilterFactory, Engine, EngineError, LostRange};
+use kiva_engine::{Cf, CompactionFilterFactory, Engine, EngineError, LostRange, ReclaimEffort};
 
 use super::tree_disk::{FileBit, TreeDisk};
 use crate::sim::SimRng;
@@ -92,7 +92,7 @@ impl SimEngine {
                 let cf = Cf::ALL[rng.index(Cf::ALL.len())];
                 engine.compact_range(cf, &KeyRange::ALL).map(drop)
             }
-            _ => engine.reclaim_space().map(drop),
+            _ => engine.reclaim_space(ReclaimEffort::Moderate).map(drop),
         };
         // Such a request fails, and the engine goes on.
         done.or_else(|error| if error.is_unreadable() { Ok(()) } else { Err(error) })

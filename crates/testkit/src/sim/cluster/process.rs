@@ -26,6 +26,7 @@ use kiva_raft::{Entry, Payload};
 use kiva_raftlog::Log;
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
+use kiva_raftstore::full_disk::SpaceReclaimer;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
     ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
@@ -109,6 +110,7 @@ pub(super) struct StoreProcess {
     sending: BTreeMap<u64, OutgoingStream>,
     receiving: BTreeMap<u64, IncomingStream>,
     pub(super) maintenance_at: Moment,
+    reclaimer: SpaceReclaimer,
 }
 
 struct PendingSync {
@@ -199,6 +201,7 @@ impl StoreProcess {
             unsynced: None,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
+            reclaimer: SpaceReclaimer::default(),
             maintenance_at: machine.next_maintenance(now),
         }
     }
@@ -518,6 +521,7 @@ impl StoreProcess {
     ) -> Result<(), ProcessError> {
         let interval = self.store.scrub_interval();
         self.log.maintain(Duration::from_millis(200), interval).map_err(|it| it.to_string())?;
+        self.reclaimer.step(&*self.engine, &self.log).map_err(|it| it.to_string())?;
         match rng.number(0..6) {
             0 => self.engine.flush().map_err(|error| error.to_string())?,
             1 => drop(self.snapshot_dir.gc(local).map_err(|error| error.to_string())?),

@@ -1,0 +1,62 @@
+//! Reclaiming space on a nearly full disk: dead data of the engine, and idle segments of the log.
+
+use kiva_engine::{Engine, ReclaimEffort};
+use kiva_raftlog::{Log, Position};
+
+use crate::log_gc::{self, LogGcError};
+
+/// Searches for space while the disk is nearly full. A search reads tables, so one that has found
+/// nothing is repeated only after a change.
+#[derive(Default)]
+pub struct SpaceReclaimer {
+    /// State at the start of the last search, if that has found nothing.
+    searched: Option<StorageState>,
+}
+
+/// Values of which one changes whenever data can have died. Garbage collection and expiry do not
+/// pass the log.
+#[derive(PartialEq, Eq)]
+struct StorageState {
+    log: Position,
+    memtable_bytes: u64,
+    flushes: u64,
+    file_bytes: u64,
+    dead_bytes: u64,
+}
+
+impl SpaceReclaimer {
+    /// Frees some space, if that is needed. Slow: must run on a background thread, about once a
+    /// second.
+    pub fn step(&mut self, engine: &dyn Engine, log: &Log) -> Result<(), LogGcError> {
+        if !log.is_disk_space_low() {
+            self.searched = None;
+            return Ok(());
+        }
+        let state = StorageState::of(engine, log);
+        if self.searched.as_ref() == Some(&state) {
+            return Ok(());
+        }
+        // The log goes first, since the engine needs space to free any, and again after its flush.
+        log_gc::compact_flushed(engine, log, || ())?;
+        let freed = engine.reclaim_space(ReclaimEffort::Utmost)?;
+        log_gc::compact_flushed(engine, log, || ())?;
+        if freed > 0 {
+            tracing::info!(bytes = freed, "reclaimed disk space of deleted data");
+        }
+        self.searched = (freed == 0).then_some(state);
+        Ok(())
+    }
+}
+
+impl StorageState {
+    fn of(engine: &dyn Engine, log: &Log) -> Self {
+        let stats = engine.stats();
+        Self {
+            log: log.position(),
+            memtable_bytes: stats.memtable_bytes,
+            flushes: stats.flushes,
+            file_bytes: stats.file_bytes,
+            dead_bytes: stats.dead_bytes(),
+        }
+    }
+}
