@@ -52,6 +52,8 @@ pub struct EngineStats {
     pub scrubbed_bytes: u64,
     /// Number of files in which damage was found.
     pub damaged_files: u64,
+    /// Those of them that are neither readable again nor replaced.
+    pub unreadable_files: u64,
 }
 
 impl EngineStats {

@@ -326,6 +326,7 @@ impl Shared {
             data_blocks_read: store.reads.iter().map(|it| read(&it.data_blocks)).sum(),
             scrubbed_bytes: read(&self.scrubbed_bytes),
             damaged_files: store.reports.damaged_total(),
+            unreadable_files: store.reports.damaged_files().len() as u64,
             ..self.background.stats()
         }
     }

@@ -66,6 +66,8 @@ pub struct EngineActivity {
     pub dead_bytes: u64,
     /// Files in which damage was found since the start.
     pub damaged_files: u64,
+    /// Those of them that are neither readable again nor replaced.
+    pub unreadable_files: u64,
     /// Bytes written by flushes and ingestions.
     pub flushed_bytes: u64,
     /// Bytes written by compactions.

@@ -327,6 +327,7 @@ impl MessageList {
             self.add(Error, "replicas_divergent", text, advice);
         }
         let damaged_files = activity.engine.as_ref().map_or(0, |it| it.damaged_files);
+        let unreadable_files = activity.engine.as_ref().map_or(0, |it| it.unreadable_files);
         if !activity.damaged_regions.is_empty() {
             let ids = Vec::from_iter(activity.damaged_regions.iter().map(u64::to_string));
             let noun = if ids.len() == 1 { "region" } else { "regions" };
@@ -340,6 +341,16 @@ impl MessageList {
                  `kiva ctl data salvage`."
             };
             self.add(Error, "replica_damaged", text, advice);
+        } else if unreadable_files > 0 {
+            let files = plural(unreadable_files as usize, "file");
+            let advice = "It tries again. If this lasts, replace the store: no other one has a copy \
+                          of its own records. Its log names the files.";
+            self.add(
+                Warning,
+                "files_unreadable",
+                format!("Store {id} cannot read {files}."),
+                advice,
+            );
         } else if damaged_files > 0 {
             let files = plural(damaged_files as usize, "damaged file");
             let text = format!("Store {id} has found {files} since its start.");

@@ -360,6 +360,10 @@ fn a_damaged_replica_is_named_until_it_is_repaired() {
     let full = StoreActivity { damaged_regions: vec![7], is_disk_full: true, ..repaired.clone() };
     it.activity.record(2, NOW_MS, full);
     assert!(it.status().messages.iter().any(|it| it.advice.contains("no room for the repair")));
+    let engine = Some(EngineActivity { unreadable_files: 1, ..EngineActivity::default() });
+    it.activity.record(2, NOW_MS, StoreActivity { engine, ..repaired.clone() });
+    assert_eq!(it.status().health, ClusterHealth::Degraded);
+    assert_eq!(it.messages(), ["files_unreadable"]);
     it.activity.record(2, NOW_MS, repaired);
     assert_eq!(it.status().health, ClusterHealth::Healthy);
     assert_eq!(it.messages(), ["files_damaged"]);

@@ -45,6 +45,7 @@ pub(super) fn from_wire(
             live_bytes: it.live_bytes,
             dead_bytes: it.dead_bytes,
             damaged_files: it.damaged_files,
+            unreadable_files: it.unreadable_files,
             flushed_bytes: it.flushed_bytes,
             compacted_bytes: it.compacted_bytes,
             collected_bytes: it.collected_bytes,

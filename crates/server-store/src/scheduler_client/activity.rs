@@ -123,6 +123,7 @@ fn engine_report(before: &ActivityTotals, now: &ActivityTotals) -> EngineReport 
         live_bytes: now.engine.live_bytes(),
         dead_bytes: now.engine.dead_bytes(),
         damaged_files: now.engine.damaged_files + now.damaged_log_segments,
+        unreadable_files: now.engine.unreadable_files,
         flushed_bytes: written(WriteJob::Flush) + written(WriteJob::Ingestion),
         compacted_bytes: written(WriteJob::Compaction),
         collected_bytes: written(WriteJob::GarbageCollection),
