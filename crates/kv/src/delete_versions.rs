@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
-use kiva_base::{Key, KeyRange, codec};
+use kiva_base::{Key, KeyRange, RangeSet, codec};
 use kiva_engine::{Cf, Order, WriteBatch};
 
 use crate::command::{Command, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
-use crate::destroy::{client_families, delete_family_chunk};
+use crate::destroy::{client_families, delete_family_chunk, delete_keys};
 use crate::error::Error;
 use crate::knobs::DELETE_RANGE_KEYS_MAX;
 
@@ -67,6 +67,37 @@ impl MultiEntryWrite for DeleteVersions {
         }
         *progress = Some(remaining);
         Ok(Some(batch))
+    }
+}
+
+/// The same deletion, which begins with the keys that no replica can read.
+pub(crate) struct DeleteLostFirst {
+    pub(crate) command: DeleteVersions,
+    pub(crate) lost: RangeSet,
+}
+
+impl Command for DeleteLostFirst {
+    type Reply = ();
+    const MODE: KeyMode = KeyMode::Txn;
+
+    fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        self.command.visit_keys(check)
+    }
+}
+
+impl MultiEntryWrite for DeleteLostFirst {
+    type Progress = Option<KeyRange>;
+
+    fn next_batch(
+        &self,
+        progress: &mut Option<Self::Progress>,
+        view: &RegionView<'_>,
+    ) -> Result<Option<WriteBatch>, Error> {
+        if progress.is_none() && !self.lost.is_empty() {
+            *progress = Some(None);
+            return Ok(Some(delete_keys(view.api, &self.lost.within(view.range))));
+        }
+        self.command.next_batch(progress.get_or_insert(None), view)
     }
 }
 

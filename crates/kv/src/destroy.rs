@@ -6,8 +6,9 @@
 //! Backups and feeds still pass over such a range, and fail on a record without its value. So
 //! records go first, and only after the replicas have applied their last commits.
 
+use bytes::Bytes;
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{Key, KeyRange, RangeSet, Timestamp, codec};
 use kiva_engine::{Cf, EngineSnapshot, WriteBatch};
 use kiva_txn::classify::{is_txn_record, legacy_value_key};
 
@@ -39,6 +40,11 @@ impl Executor {
     async fn destroy_stored(&self, range: KeyRange) -> Result<(), Error> {
         self.catch_up_range(&range).await?;
         self.router().suspend_consistency_checks(range.clone());
+        let lost = delete_keys(self.api(), &self.keys_beyond_repair(&range));
+        if !lost.is_empty() {
+            let _latches = self.latches().acquire(LatchScope::All).await;
+            self.router().engine().write(&lost)?;
+        }
         let mut families = client_families(self.api()).to_vec();
         families.sort_by_key(|cf| !matches!(cf, Cf::Lock | Cf::Write));
         for cf in families {
@@ -50,6 +56,20 @@ impl Executor {
         // No log entry would repeat the removal after a crash, so it must be flushed.
         let engine = self.router().engine().clone();
         Ok(self.run_blocking(move || engine.flush()).await.map_err(|_| Error::Unknown)??)
+    }
+
+    /// Returns the parts of a range with keys that no replica can read. They have to be deleted
+    /// unseen, although API version 1 may have raw pairs among them.
+    pub(crate) fn keys_beyond_repair(&self, range: &KeyRange) -> RangeSet {
+        let mut lost = self.router().engine().lost_ranges();
+        lost.retain(|it| client_families(self.api()).contains(&it.cf) && it.range.overlaps(range));
+        if lost.is_empty() {
+            return RangeSet::default();
+        }
+        let keys = RangeSet::from_iter(lost.iter().map(|it| whole_keys(&it.range)));
+        let regions = self.router().ranges().into_iter();
+        let repairable = regions.filter(|(_, region)| self.router().is_repairable(*region));
+        keys.within(range).without(&repairable.map(|(range, _)| range).collect())
     }
 
     async fn destroy_in_family(&self, cf: Cf, range: KeyRange) -> Result<(), Error> {
@@ -80,6 +100,27 @@ pub(crate) fn client_families(api: ApiVersion) -> &'static [Cf] {
         ApiVersion::V1 => &[Cf::Value, Cf::Lock, Cf::Write],
         ApiVersion::V1Ttl | ApiVersion::V2 => &Cf::OF_CLIENTS,
     }
+}
+
+/// Widens a range of stored keys to all records of its first and of its last key.
+fn whole_keys(range: &KeyRange) -> KeyRange {
+    let records = |bound: &Bytes| {
+        let len = codec::encoded_prefix_len(bound).filter(|len| *len < bound.len())?;
+        Some(KeyRange::prefix(bound.slice(..len)))
+    };
+    let divided = [range.start(), range.end()].into_iter().filter_map(records);
+    divided.fold(range.clone(), |wide, records| wide.hull(&records))
+}
+
+/// Returns a batch that deletes ranges in all of these families, without reading them.
+pub(crate) fn delete_keys(api: ApiVersion, keys: &RangeSet) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for range in keys.ranges() {
+        for cf in client_families(api) {
+            batch.delete_range(*cf, range);
+        }
+    }
+    batch
 }
 
 /// Adds deletes for the first pairs of a range in one family to `batch`, except raw pairs of API

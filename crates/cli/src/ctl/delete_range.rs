@@ -94,7 +94,11 @@ impl DeleteRangeArgs {
         if self.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
             return Ok(());
         }
-        let keys = raw.scan_keys(range.clone(), COUNTED_MAX + 1).await?;
+        let keys = raw.scan_keys(range.clone(), COUNTED_MAX + 1).await.map_err(|error| {
+            CliError::from(error)
+                .with_context("cannot count the keys")
+                .with_hint("--yes deletes them without counting, also if they are damaged")
+        })?;
         let Some(question) = question(&keys, encoding) else {
             return Ok(());
         };

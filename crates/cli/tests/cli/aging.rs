@@ -1,6 +1,6 @@
 //! Damaged files and dead data: repair from replicas, salvage, and manual compaction.
 
-mod logs;
+pub(crate) mod logs;
 mod remedies;
 
 use std::fs;
@@ -8,6 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kiva_engine::tree::{Options, TreeEngine};
+use kiva_proto::kvrpcpb::{Context, DeleteRangeRequest, UnsafeDestroyRangeRequest};
+use kiva_proto::metapb::RegionEpoch;
+use kiva_proto::tikvpb::tikv_client::TikvClient;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -216,6 +219,44 @@ fn the_only_replica_deletes_a_range_that_it_cannot_read() {
     server.ctl(&["raw", "delete-range", "--prefix", "a/", "--yes"]).done();
     server.wait_for_log("this replica is whole again");
     assert_eq!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done(), "key,value\n");
+}
+
+#[tokio::test]
+async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
+    for is_replicated in [true, false] {
+        let directory = TempDir::new().unwrap();
+        let server = playground(&directory, "1");
+        import(&server, &directory, "--txn", "a/");
+        compact(&server, &[]);
+        server.signal(Signal::TERM);
+        for file in files_by_size(&directory.path().join("store-0")) {
+            fs::remove_file(file).unwrap();
+        }
+        let server = playground(&directory, "1");
+        server.wait_for_log("kiva ctl region salvage");
+        server.ctl(&["txn", "put", "b", "kept"]).done();
+        let region = objects(&server.ctl(&["region", "find", "a/", "--json"]).done()).remove(0);
+        let store = objects(&server.ctl(&["store", "list", "--json"]).done()).remove(0);
+        let address = format!("http://{}", store["address"].as_str().unwrap());
+        let mut tikv = TikvClient::connect(address).await.unwrap();
+        let (start_key, end_key) = ("a".into(), "b".into());
+        if is_replicated {
+            let epoch = ["conf_ver", "version"].map(|it| region[it].as_u64().unwrap());
+            let context = Some(Context {
+                region_id: region["id"].as_u64().unwrap(),
+                region_epoch: Some(RegionEpoch { conf_ver: epoch[0], version: epoch[1] }),
+                ..Context::default()
+            });
+            let request = DeleteRangeRequest { context, start_key, end_key, ..Default::default() };
+            let reply = tikv.kv_delete_range(request).await.unwrap().into_inner();
+            assert_eq!(reply, Default::default());
+        } else {
+            let request = UnsafeDestroyRangeRequest { start_key, end_key, ..Default::default() };
+            assert_eq!(tikv.unsafe_destroy_range(request).await.unwrap().into_inner().error, "");
+        }
+        let rows = server.ctl(&["export", "--txn", "--format", "csv", "-"]).done();
+        assert_eq!(rows, "key,value\nb,kept\n");
+    }
 }
 
 /// Starts three stores with values, whose reads go wrong as `read_errors.c` says while the file

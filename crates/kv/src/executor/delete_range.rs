@@ -1,5 +1,6 @@
 //! Execution of range deletes, which take several log entries.
 
+use kiva_base::api_version::KeyMode;
 use kiva_base::{KeyRange, Timestamp};
 use kiva_engine::without_disk_reads;
 use kiva_raftstore::load::Access;
@@ -7,7 +8,7 @@ use kiva_raftstore::load::Access;
 use super::Executor;
 use crate::admission::AdmissionClass;
 use crate::command::{Command, CommandContext, MultiEntryWrite};
-use crate::delete_versions::DeleteVersions;
+use crate::delete_versions::{DeleteLostFirst, DeleteVersions};
 use crate::error::Error;
 use crate::latch::LatchScope;
 use crate::metrics::CommandStage;
@@ -23,6 +24,9 @@ impl Executor {
         access.map_err(self.error_handler(ctx, command.kind()))?;
         let range = KeyRange::new(command.start.0.clone(), command.end.0.clone());
         let range = range.filter(|_| !command.notify_only);
+        let stored = self.api().stored_range(KeyMode::Txn, &command.start, &command.end);
+        let lost = stored.filter(|_| !command.notify_only).map(|it| self.keys_beyond_repair(&it));
+        let command = DeleteLostFirst { command, lost: lost.unwrap_or_default() };
         self.journaled(range, Timestamp::ZERO, self.delete_range(ctx, command)).await
     }
 
