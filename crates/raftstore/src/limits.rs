@@ -286,6 +286,9 @@ pub const DAMAGE_REPORT_TIMEOUTS: u64 = 3;
 /// Election timeouts after a failed snapshot for a divergent replica before the next one.
 pub const RESYNC_PAUSE_TIMEOUTS: u64 = 10;
 
+/// Election timeouts between the snapshots for a replica whose reports never pause: ten minutes.
+pub const STALE_REPORT_TIMEOUTS: u64 = 1_200;
+
 /// Most regions in one message of a roll call: 60 KiB, so that it delays no heartbeat.
 pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;
 

@@ -85,9 +85,7 @@ impl PeerFsm {
             ConsistencyMsg::Digest { index, sum } => {
                 self.add_digest(from.id, *index, *sum, tally, out)
             }
-            ConsistencyMsg::Divergent => {
-                self.resync.divergent.insert(from.id, self.clock.ticks);
-            }
+            ConsistencyMsg::Divergent => self.resync.on_report(from.id, self.clock.ticks),
         }
     }
 

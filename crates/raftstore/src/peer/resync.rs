@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use kiva_base::{IgnorePoison, Peer, PeerId};
+use kiva_base::{Feature, IgnorePoison, Peer, PeerId};
 use kiva_raft::{Body, Index, Message, Proposed, Term};
 
 use super::PeerFsm;
 use super::storage::take_snapshot;
 use crate::command::LogCommand;
-use crate::limits::{DAMAGE_REPORT_TIMEOUTS, RESYNC_PAUSE_TIMEOUTS};
+use crate::limits::{DAMAGE_REPORT_TIMEOUTS, RESYNC_PAUSE_TIMEOUTS, STALE_REPORT_TIMEOUTS};
 use crate::message::Outbox;
 use crate::meta::node_id;
 
@@ -29,6 +29,19 @@ pub(super) struct ResyncState {
     running: Option<Box<Resync>>,
     /// Tick from which the next one may start.
     next_start: u64,
+    stale_reports: Option<Box<StaleReports>>,
+}
+
+/// Reports of a member that has just got its snapshot. A store of release 0.4 expects to be
+/// removed instead, and repeats its report until it restarts.
+struct StaleReports {
+    member: PeerId,
+    /// Tick at which they count as ended, unless another one arrives.
+    ended_at: u64,
+    /// Ticks by which each of them extends that.
+    gap: u64,
+    /// Tick from which they count again, in case the snapshot has not helped.
+    until: u64,
 }
 
 /// Resync that this leader runs.
@@ -57,6 +70,15 @@ impl ResyncState {
 
     pub(super) fn is_divergent(&self, member: PeerId) -> bool {
         self.divergent.contains_key(&member)
+    }
+
+    /// Handles a member's report that it needs a snapshot.
+    pub(super) fn on_report(&mut self, member: PeerId, now: u64) {
+        self.stale_reports.take_if(|it| now >= it.ended_at.min(it.until));
+        match self.stale_reports.as_mut().filter(|it| it.member == member) {
+            Some(stale) => stale.ended_at = now + stale.gap,
+            None => _ = self.divergent.insert(member, now),
+        }
     }
 
     /// Returns true if a message must not be sent.
@@ -148,6 +170,7 @@ impl PeerFsm {
             // If the member has refused the snapshot, its next report or check starts another one.
             ResyncPhase::Arrived(at) if self.clock.ticks >= at + timeout => {
                 self.resync.divergent.remove(&resync.member.id);
+                self.expect_stale_reports(resync.member.id, timeout);
                 return None;
             }
             ResyncPhase::Failed => return None,
@@ -168,6 +191,16 @@ impl PeerFsm {
             _ => {}
         }
         Some(resync)
+    }
+
+    fn expect_stale_reports(&mut self, member: PeerId, timeout: u64) {
+        if !self.allows(Feature::RangeRepair) {
+            let now = self.clock.ticks;
+            let gap = DAMAGE_REPORT_TIMEOUTS * timeout;
+            let until = now + STALE_REPORT_TIMEOUTS * timeout;
+            let stale = StaleReports { member, ended_at: now + gap, gap, until };
+            self.resync.stale_reports = Some(Box::new(stale));
+        }
     }
 
     /// Returns true if a member is up, and the group can go on without its acknowledgements.
