@@ -151,6 +151,10 @@ impl StoreRecovery {
                     {
                         replica.safe_ts = replica.safe_ts.max(reported);
                     }
+                    // Keys of any age may be missing.
+                    for replica in found.iter_mut().filter(|it| it.has_lost_keys) {
+                        replica.safe_ts = Timestamp::ZERO;
+                    }
                     replicas.extend(found);
                     survivors.insert(store.id, store);
                 }

@@ -41,8 +41,8 @@ pub enum OpenStoreError {
     /// Parts of the log are unreadable, and votes of unknown peers may be lost.
     #[error(
         "{count} ranges of the log are unreadable, the first in segment {segment}: votes of any \
-         peer may be lost; keep this directory and start the store on an empty one, and its \
-         replicas are restored from other stores"
+         peer may be lost; keep this directory and replace the node by an empty one, or for the \
+         last member see `kiva ctl recover member`"
     )]
     UnreadableLog {
         /// Number of unreadable ranges.

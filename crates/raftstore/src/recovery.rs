@@ -27,13 +27,13 @@ use kiva_base::{
     Epoch, KeyRange, Peer, PeerRole, Region, RegionError, RegionId, StoreId, Timestamp,
 };
 use kiva_engine::{Engine, EngineError, WriteBatch};
-use kiva_raft::{EntryId, Term};
+use kiva_raft::{EntryId, Index, Term};
 use kiva_raftlog::{Log, LogBatch, LogWriteError, RegionLog};
 
 use crate::meta::{self, ApplyState, MetaError, RegionRecord};
 use crate::snapshot;
 pub use plan::{Plan, PlannedRange, PlannedStep, Unsettled, plan};
-pub use replay::{last_entry, replay};
+pub use replay::{has_lost_entries, last_entry, replay};
 
 /// Amount by which [`force_single_voter`] raises `conf_ver` and term: more than the old group can
 /// reach if its other members return.
@@ -50,6 +50,8 @@ pub struct ReplicaState {
     pub last: EntryId,
     /// True if the log had later entries, which a rebuild drops.
     pub has_lost_entries: bool,
+    /// True if the store knows of keys of the replica that it cannot read.
+    pub has_lost_keys: bool,
     /// False if the store has lost a part of its log, so that the peer must not vote.
     pub can_vote: bool,
     /// True if the peer leads and is awake. Such a leader steps down without a majority.
@@ -64,6 +66,8 @@ pub struct Rebuild {
     /// Region of the replica, with its epoch in the plan. Its keys outside of `regions` are
     /// deleted. Without it the new region is empty.
     pub source: Option<(RegionId, Epoch)>,
+    /// Last entry of the replica in the plan. A rebuild that cannot get so far is refused.
+    pub last_index: u64,
     /// New regions, each with a single peer, on this store.
     pub regions: Vec<Region>,
 }
@@ -101,6 +105,22 @@ impl Rebuild {
         }
     }
 
+    /// Refuses a rebuild that would lose more than its plan has shown, which may be minutes old.
+    pub(crate) fn check_log(&self, engine: &dyn Engine, log: &Log) -> Result<(), RegionError> {
+        let Some((region, _)) = self.source.filter(|_| !self.regions.is_empty()) else {
+            return Ok(());
+        };
+        let state = meta::load_apply_state(&*engine.snapshot(), region);
+        let state = state.map_err(|error| RegionError::Other(error.to_string()))?;
+        if state
+            .is_some_and(|it| last_entry(&log.region(region), it.applied).index.0 < self.last_index)
+        {
+            let reason = format!("the log of region {region} has lost entries since the plan");
+            return Err(RegionError::Other(reason));
+        }
+        Ok(())
+    }
+
     /// Changes the data durably, and returns the new regions. The source's peer must be stopped.
     ///
     /// After a crash the replica is either replaced, or still there with more of its log applied
@@ -120,7 +140,8 @@ impl Rebuild {
                     record.region.range = record.region.range.intersect(&old.region.range);
                     !record.region.range.is_empty()
                 });
-                let replayed = replay(engine, log, &old, state.applied)?;
+                let last = last_entry(log, state.applied).index.max(Index(self.last_index));
+                let replayed = replay(engine, log, &old, [state.applied.index, last])?;
                 for record in &mut records {
                     record.flashback = replayed.flashback;
                 }
@@ -140,19 +161,19 @@ impl Rebuild {
 }
 
 /// Makes the replica of a stopped process the only voter of its group, with its whole log applied.
-/// For groups with a fixed region and fixed peer ids, such as the scheduler's. Returns the last
-/// entry that the replica had; `None` if it has no data.
+/// For groups with a fixed region and fixed peer ids, such as the scheduler's. Fails if the log no
+/// longer reaches `planned`. Returns the last entry that the replica had; `None` if it has no data.
 pub fn force_single_voter(
     engine: &dyn Engine,
     log: &Log,
-    region: RegionId,
-    store: StoreId,
+    (region, store): (RegionId, StoreId),
+    planned: Index,
 ) -> Result<Option<EntryId>, ForceVoterError> {
     let Some((old, state)) = load(engine, region)? else { return Ok(None) };
     let Some(peer) = old.region.peer_on(store) else { return Ok(None) };
     let entries = log.region(region);
     let last = last_entry(&entries, state.applied);
-    replay(engine, &entries, &old, state.applied)?;
+    replay(engine, &entries, &old, [state.applied.index, last.index.max(planned)])?;
 
     let epoch = Epoch { conf_ver: old.region.epoch.conf_ver + FORCED_JUMP, ..old.region.epoch };
     let peers = vec![Peer { role: PeerRole::Voter, ..peer }];
@@ -169,6 +190,8 @@ pub fn force_single_voter(
     // Also lifts a tombstone and the mark of a damaged log.
     reset.remove_region(region);
     log.sync(&log.write(&reset)?)?;
+    // Frees the segments with unreadable ranges, which would keep the process from starting.
+    while log.gc()?.is_some() {}
     Ok(Some(last))
 }
 

@@ -33,7 +33,7 @@ use crate::placement::FollowerLag;
 use crate::proposal::{Guard, ProposalError, ProposalOptions, Waiter, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
-use crate::recovery::{Rebuild, ReplicaState, last_entry};
+use crate::recovery::{Rebuild, ReplicaState, has_lost_entries, last_entry};
 use crate::registry::RegionRegistry;
 use crate::timings::ReplicaTimings;
 use crate::transport::Content;
@@ -332,6 +332,7 @@ impl Router {
     /// from the engine.
     pub fn replica_states(&self) -> Result<Vec<ReplicaState>, MetaError> {
         let Shared { store, engine, log, regions, .. } = &*self.shared;
+        let lost = engine.lost_ranges();
         let state = |(record, state): (RegionRecord, ApplyState)| {
             let delegate = regions.get(record.region.id);
             let is_leading = |it: &Arc<ReadDelegate>| it.info().is_leader() && !it.is_hibernating();
@@ -340,7 +341,8 @@ impl Router {
             Some(ReplicaState {
                 peer: record.region.peer_on(*store)?,
                 last,
-                has_lost_entries: entries.damage().is_some() && last.index < entries.last().index,
+                has_lost_entries: has_lost_entries(&entries, last),
+                has_lost_keys: lost.iter().any(|it| it.range.overlaps(&record.region.range)),
                 can_vote: delegate.is_some(),
                 is_leading: delegate.as_ref().is_some_and(is_leading),
                 safe_ts: delegate.map_or(Timestamp::ZERO, |delegate| delegate.safe_ts()),
@@ -353,6 +355,7 @@ impl Router {
     /// Runs one step of a recovery. Returns when the new regions are durable.
     pub async fn rebuild(&self, rebuild: Rebuild) -> Result<(), ProposalError> {
         let region = rebuild.check(self.shared.store)?;
+        rebuild.check_log(&*self.shared.engine, &self.shared.log)?;
         let (waiter, answer) = oneshot::channel();
         self.shared.mailbox(region).request(StoreMsg::Rebuild(
             region,

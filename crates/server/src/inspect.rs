@@ -47,6 +47,12 @@ pub enum InspectError {
         /// Missing or empty folder.
         folder: &'static str,
     },
+    /// The directory belongs to a member of the scheduler, or of `kiva etcd`.
+    #[error("{path} is the directory of a member, not of a store", path = path.display())]
+    Member {
+        /// Inspected directory.
+        path: PathBuf,
+    },
     /// A running store has locked the directory.
     #[error("{path} is in use: a store runs on it", path = path.display())]
     InUse {

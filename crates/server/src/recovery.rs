@@ -10,4 +10,4 @@ mod scheduler;
 pub use grpc::connect;
 pub use kiva_control::recovery::{StoreRecovery, StoreRecoveryError, Survey};
 pub use kiva_raftstore::recovery::{Plan, PlannedRange, PlannedStep, ReplicaState};
-pub use scheduler::{LastMember, SchedulerRecoveryError, SurvivingStore};
+pub use scheduler::{GroupState, LastMember, SchedulerRecoveryError, SurvivingStore};

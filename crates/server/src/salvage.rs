@@ -16,7 +16,7 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_kv::{ApiVersion, GcCompactionFilter, MissingValues};
 use kiva_raftstore::meta;
 use kiva_raftstore::snapshot::subtract;
-use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
 
 pub use self::grpc::RegionDamage;
 pub use self::log::LostEntry;
@@ -53,6 +53,10 @@ impl Salvage {
     /// Opens the directory of a store. Fails if the store's own records are damaged.
     pub fn open(data_dir: &Path) -> Result<Self, InspectError> {
         let path = existing_folder(data_dir, ENGINE_FOLDER)?;
+        // Without some of its records, a member would repeat ids, timestamps or revisions.
+        if data_dir.join(ETCD_FOLDER).exists() {
+            return Err(InspectError::Member { path: data_dir.to_owned() });
+        }
         let open = |compaction_filter| {
             let cache_bytes = INSPECT_CACHE_BYTES;
             let options = Options { cache_bytes, compaction_filter, ..Default::default() };

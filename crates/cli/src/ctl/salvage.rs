@@ -159,6 +159,10 @@ fn failure(error: InspectError) -> CliError {
     match error {
         InspectError::OwnRecordsLost { .. } | InspectError::Meta(_) => CliError::refused(error)
             .with_hint("replace the store by an empty one; without replicas, restore a backup"),
+        InspectError::Member { .. } => CliError::refused(error).with_hint(
+            "start it, and the other members repair it. The only member continues without a \
+             damaged log after `kiva ctl recover member`, and needs a backup for damaged tables",
+        ),
         error => exit::from_inspection(error),
     }
 }

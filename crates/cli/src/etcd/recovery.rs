@@ -92,6 +92,11 @@ fn force_new_cluster(directory: &Path) -> Result<(), Box<dyn Error>> {
     if member.last.1.is_none() && member.members.len() > 1 {
         return Err("this member has not received the keys: force a new cluster on another".into());
     }
+    if member.last.1.is_some_and(|etcd| etcd.has_lost_entries) {
+        return Err("the log is damaged, and a new cluster would lack all later writes: take \
+                    another member, or accept that with `kiva ctl recover member`"
+            .into());
+    }
     member.check_others_are_down()?;
     member.recover()?;
     tracing::warn!("removed all other members: drop --force-new-cluster before adding new ones");

@@ -161,7 +161,8 @@ impl PlannedStep {
         let regions: Vec<_> = self.ranges.iter().zip(ids).map(region).collect();
         assert_eq!(regions.len(), self.ranges.len(), "each range needs ids");
         let source = self.source.as_ref().map(|it| (it.record.region.id, it.record.region.epoch));
-        Rebuild { source, regions }
+        let last_index = self.source.as_ref().map_or(0, |it| it.last.index.0);
+        Rebuild { source, last_index, regions }
     }
 }
 

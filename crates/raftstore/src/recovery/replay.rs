@@ -2,7 +2,7 @@
 
 use kiva_base::KeyRange;
 use kiva_engine::{Engine, EngineError, Op, WriteBatch, ops_of};
-use kiva_raft::{EntryId, Payload};
+use kiva_raft::{EntryId, Index, Payload};
 use kiva_raftlog::RegionLog;
 
 use crate::command::LogCommand;
@@ -36,30 +36,28 @@ pub fn last_entry(log: &RegionLog, applied: EntryId) -> EntryId {
     last
 }
 
-/// Writes the data of all entries after `applied` to the engine, as far as it is in the range of
-/// `record`, and returns the record that they lead to. Records are not written: changes of the
-/// region only decide which writes count, as they do in the apply loop.
+/// Returns true if a log had entries after its [`last_entry`].
+pub fn has_lost_entries(log: &RegionLog, last: EntryId) -> bool {
+    log.damage().is_some_and(|it| it.is_state_lost || last.index < log.last().index)
+}
+
+/// Writes the data of the entries after `applied` and up to `last` to the engine, as far as it is
+/// in the range of `record`, and returns the record that they lead to. Records are not written:
+/// changes of the region only decide which writes count, as they do in the apply loop.
 pub fn replay(
     engine: &dyn Engine,
     log: &RegionLog,
     record: &RegionRecord,
-    applied: EntryId,
+    [applied, last]: [Index; 2],
 ) -> Result<RegionRecord, EngineError> {
     let range = &record.region.range;
     let mut record = record.clone();
-    let mut next = applied.index.next();
-    let end = last_entry(log, applied).index.next();
-    while next < end {
-        // One at a time, so that an unreadable entry costs none before it.
-        let Ok(entries) = log.entries(next, next.next(), APPLY_BATCH_MAX.get()) else {
-            let region_id = log.id().get();
-            tracing::warn!(
-                region_id,
-                index = next.0,
-                "unreadable entry: dropping it and later ones"
-            );
-            break;
-        };
+    let mut next = applied.next();
+    while next <= last {
+        let entries = log.entries(next, next.next(), APPLY_BATCH_MAX.get()).map_err(|error| {
+            let path = format!("entry {next} in the log of region {}", log.id()).into();
+            EngineError::Damaged { path, reason: error.to_string() }
+        })?;
         for entry in &entries {
             let changed = match &entry.payload {
                 Payload::Empty => None,

@@ -1,12 +1,14 @@
 //! Replicas fetch the log entries that they cannot read from each other.
 
-use kiva_base::ClusterVersion;
+use kiva_base::{ClusterVersion, Epoch, PeerId};
 use kiva_engine::Engine;
 use kiva_raftlog::disk::{Disk, OpenMode};
+use kiva_raftstore::consistency_check::ConsistencyMsg;
 use kiva_raftstore::meta::raise_cluster_version;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::transport::Content;
-use kiva_testkit::stepped::{TestCluster, is_snapshot};
+use kiva_raftstore::recovery;
+use kiva_raftstore::transport::{Content, Envelope};
+use kiva_testkit::stepped::{REGION, TestCluster, is_snapshot, peer, region_id};
 
 const VALUES: [&str; 3] = ["first needle", "second needle", "third needle"];
 
@@ -105,6 +107,45 @@ fn no_entry_is_requested_below_cluster_version_7() {
     cluster.tick(200);
     assert_whole(&mut cluster);
     assert!(!cluster.sent.iter().any(|it| matches!(it.content, Content::Repair(_))));
+}
+
+/// A store of release 0.4 reports its damage until it restarts.
+#[test]
+fn reports_that_outlast_their_snapshot_cause_no_further_one() {
+    let mut cluster = cluster(ClusterVersion(5));
+    let snapshots_after = |cluster: &mut TestCluster, reports| {
+        cluster.sent.clear();
+        for _ in 0..reports {
+            let report = Content::Compare(ConsistencyMsg::Divergent);
+            let envelope = Envelope::new(region_id(REGION), peer(2), peer(1), Epoch::FIRST, report);
+            cluster.stores[&1].opened.inbox.deliver([envelope]);
+            cluster.tick(cluster.options.election_ticks);
+        }
+        cluster.sent.iter().filter(|it| is_snapshot(it)).count()
+    };
+    assert_eq!(snapshots_after(&mut cluster, 50), 1);
+    cluster.tick(200);
+    assert_eq!(snapshots_after(&mut cluster, 50), 1, "after a pause it is new damage");
+}
+
+#[test]
+fn a_rebuild_is_refused_if_the_log_has_lost_entries_since_its_plan() {
+    let mut cluster = cluster(ClusterVersion::CURRENT);
+    cluster.isolate(2);
+    let survey = |cluster: &TestCluster| {
+        let replicas = cluster.router(2).replica_states().unwrap();
+        let plan = recovery::plan(&replicas, &[], &[], &[peer(2).store]).unwrap();
+        plan.steps[0].to_rebuild([(region_id(77), PeerId::new(78).unwrap())])
+    };
+    let outdated = survey(&cluster);
+    crash_with_damage(&mut cluster, &[(2, VALUES[1])]);
+    cluster.tick(50);
+    let router = cluster.router(2);
+    let refusal = cluster.run(router.rebuild(outdated)).unwrap_err().to_string();
+    assert!(refusal.contains("has lost entries since the plan"), "{refusal}");
+    let current = survey(&cluster);
+    cluster.run(router.rebuild(current)).expect("its plan has shown the loss");
+    assert_eq!(VALUES.map(|it| cluster.stored_value(2, it).is_some()), [true, false, false]);
 }
 
 #[test]

@@ -51,12 +51,14 @@ impl Recovery for RecoveryService {
     }
 
     async fn rebuild(&self, request: Request<RebuildRequest>) -> Served<RebuildResponse> {
-        let RebuildRequest { target, source_id, source_epoch, regions } = request.into_inner();
+        let RebuildRequest { target, source_id, source_epoch, regions, last_index } =
+            request.into_inner();
         self.check(target)?;
         let epoch = wire::epoch_from_wire(source_epoch.unwrap_or_default());
         let regions: Result<_, _> = regions.iter().map(wire::region_from_wire).collect();
         let rebuild = Rebuild {
             source: RegionId::new(source_id).map(|region| (region, epoch)),
+            last_index,
             regions: regions.map_err(|error| Status::invalid_argument(error.to_string()))?,
         };
         let rebuilt = self.router.rebuild(rebuild).await;
@@ -72,6 +74,7 @@ fn encode(state: &ReplicaState) -> SurvivingReplica {
         last_term: state.last.term.0,
         last_index: state.last.index.0,
         has_lost_entries: state.has_lost_entries,
+        has_lost_keys: state.has_lost_keys,
         can_vote: state.can_vote,
         is_leading: state.is_leading,
         safe_ts: state.safe_ts.0,

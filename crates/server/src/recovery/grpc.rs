@@ -68,6 +68,7 @@ impl RecoveryPort for RecoveryCalls {
             target: self.target(store),
             source_id: rebuild.source.map_or(0, |(region, _)| region.get()),
             source_epoch: rebuild.source.map(|(_, epoch)| wire::epoch_to_wire(epoch)),
+            last_index: rebuild.last_index,
             regions: rebuild.regions.iter().map(wire::region_to_wire).collect(),
         };
         let channel = self.connect(&store.address, REBUILD_TIMEOUT).await?;
@@ -176,6 +177,7 @@ fn decode_replica(store: StoreId, replica: &SurvivingReplica) -> Option<ReplicaS
         record,
         last: EntryId::new(Term(replica.last_term), Index(replica.last_index)),
         has_lost_entries: replica.has_lost_entries,
+        has_lost_keys: replica.has_lost_keys,
         can_vote: replica.can_vote,
         is_leading: replica.is_leading,
         safe_ts: Timestamp(replica.safe_ts),

@@ -9,9 +9,11 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::TreeEngine;
 use kiva_engine::{Cf, Engine, EngineError, Order, WriteBatch};
 use kiva_raft::EntryId;
-use kiva_raftlog::{Log, LogOpenError};
-use kiva_raftstore::meta::{self, MetaError, StoreIdent};
-use kiva_raftstore::recovery::{ForceVoterError, force_single_voter, replay};
+use kiva_raftlog::{Log, LogOpenError, OpenedLog};
+use kiva_raftstore::meta::{self, MetaError, RegionRecord, StoreIdent};
+use kiva_raftstore::recovery::{
+    ForceVoterError, force_single_voter, has_lost_entries, last_entry, replay,
+};
 use kiva_scheduler::limits::{TIMESTAMP_ADVANCE_MAX, TIMESTAMP_WINDOW};
 use kiva_scheduler::recovery::{StoreEvidence, records_for_stores, records_of_last_member};
 use kiva_scheduler::replica::REGION;
@@ -85,10 +87,19 @@ pub struct LastMember {
     pub ident: StoreIdent,
     /// Members as far as this one has applied them.
     pub members: Vec<Member>,
-    /// Term and index of the last entry in the scheduler's group, and in etcd's if there is one.
-    pub last: (EntryId, Option<EntryId>),
+    /// State of the scheduler's group, and of etcd's if there is one.
+    pub last: (GroupState, Option<GroupState>),
     /// Last moment at which it is known to have been up to date.
     pub complete_ts: Timestamp,
+}
+
+/// Part of a group's data that a member has.
+#[derive(Clone, Copy)]
+pub struct GroupState {
+    /// Last entry in the data or readable from the log.
+    pub last: EntryId,
+    /// True if the log may have had later entries, which a recovery drops.
+    pub has_lost_entries: bool,
 }
 
 impl LastMember {
@@ -104,10 +115,11 @@ impl LastMember {
         let ident = meta::load_ident(&*view)?.ok_or_else(wrong)?;
         let state = state::load(&*view)?.ok_or_else(wrong)?;
         let members = state.members().present().cloned().collect();
-        let log = open_log(path)?;
-        let own = last_entry(&engine, &log, REGION)?.ok_or_else(wrong)?;
+        let opened = open_log(path)?;
+        let own = group_state(&engine, &opened, REGION)?.ok_or_else(wrong)?;
+        let log = opened.log;
         let etcd = match open_etcd(path)? {
-            Some((engine, log)) => last_entry(&engine, &log, kiva_etcd::REGION)?,
+            Some((engine, opened)) => group_state(&engine, &opened, kiva_etcd::REGION)?,
             None => None,
         };
         // The leader saves a new window of timestamps every few seconds while they are in use.
@@ -142,8 +154,9 @@ impl LastMember {
     pub fn recover(self) -> Result<()> {
         let member = self.ident.store;
         let mut batch = WriteBatch::new();
-        if let Some((engine, log)) = open_etcd(&self.path)?.filter(|_| self.last.1.is_some()) {
-            force_single_voter(&engine, &log, kiva_etcd::REGION, member)?;
+        let (own, etcd) = self.last;
+        if let Some(((engine, opened), etcd)) = open_etcd(&self.path)?.zip(etcd) {
+            force_single_voter(&engine, &opened.log, (kiva_etcd::REGION, member), etcd.last.index)?;
         } else {
             // The member had not received etcd's data yet, so it founds that group again.
             let (family, key) = ETCD_FOUNDER;
@@ -153,7 +166,7 @@ impl LastMember {
                 _ => {}
             }
         }
-        force_single_voter(&self.engine, &self.log, REGION, member)?;
+        force_single_voter(&self.engine, &self.log, (REGION, member), own.last.index)?;
         let state = state::load(&*self.engine.snapshot())?.ok_or(SchedulerOpenError::NoCluster)?;
         batch.append(&records_of_last_member(&state, member, SystemClock.wall_ms()));
         self.engine.write(&batch)?;
@@ -182,12 +195,11 @@ impl SurvivingStore {
             return Err(wrong());
         }
         // After a crash, the latest changes are in the log only.
-        let log = open_log(path)?;
+        let log = open_log(path)?.log;
         let unflushed = MemoryEngine::new();
         let mut regions = Vec::new();
         for (record, state) in meta::load_regions(&*view)? {
-            let entries = log.region(record.region.id);
-            regions.push(replay(&unflushed, &entries, &record, state.applied)?.region);
+            regions.push(replay_readable(&unflushed, &log, &record, state.applied)?.region);
         }
         let voters = |it: &Region| it.peers.iter().filter(|it| it.role == PeerRole::Voter).count();
         // Too high rather than too low, which would remove replicas.
@@ -246,12 +258,12 @@ impl SurvivingStore {
     }
 }
 
-fn open_log(path: &Path) -> Result<Log> {
+fn open_log(path: &Path) -> Result<OpenedLog> {
     let disk = open_last_log_folder(path)?;
-    Ok(Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?.log)
+    Ok(Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?)
 }
 
-fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, Log)>> {
+fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, OpenedLog)>> {
     let path = path.join(ETCD_FOLDER);
     match open_engine(&path) {
         Ok(engine) => Ok(Some((engine, open_log(&path)?))),
@@ -260,16 +272,35 @@ fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, Log)>> {
     }
 }
 
-fn last_entry(engine: &TreeEngine, log: &Log, region: RegionId) -> Result<Option<EntryId>> {
-    let state = meta::load_apply_state(&*engine.snapshot(), region)?;
-    Ok(state.map(|state| kiva_raftstore::recovery::last_entry(&log.region(region), state.applied)))
+fn group_state(
+    engine: &TreeEngine,
+    opened: &OpenedLog,
+    id: RegionId,
+) -> Result<Option<GroupState>> {
+    let state = meta::load_apply_state(&*engine.snapshot(), id)?;
+    Ok(state.map(|state| {
+        let entries = opened.log.region(id);
+        let last = last_entry(&entries, state.applied);
+        let has_lost_entries = has_lost_entries(&entries, last) || !opened.unreadable.is_empty();
+        GroupState { last, has_lost_entries }
+    }))
+}
+
+fn replay_readable(
+    engine: &MemoryEngine,
+    log: &Log,
+    record: &RegionRecord,
+    applied: EntryId,
+) -> Result<RegionRecord> {
+    let entries = log.region(record.region.id);
+    Ok(replay(engine, &entries, record, [applied.index, last_entry(&entries, applied).index])?)
 }
 
 /// Returns the last end of the timestamp window that a member has in its log only, or 0.
 fn unapplied_window_end_ms(engine: &TreeEngine, log: &Log) -> Result<u64> {
     let unapplied = MemoryEngine::new();
     for (record, state) in meta::load_regions(&*engine.snapshot())? {
-        replay(&unapplied, &log.region(record.region.id), &record, state.applied)?;
+        replay_readable(&unapplied, log, &record, state.applied)?;
     }
     Ok(state::load_window_end_ms(&*unapplied.snapshot())?)
 }

@@ -7,12 +7,13 @@ use kiva_backup::time::format_time;
 use kiva_console::exit::CliError;
 use kiva_console::output::{Output, printable};
 use kiva_console::progress;
-use kiva_server::inspect::EntryId;
-use kiva_server::recovery::{LastMember, SurvivingStore};
+use kiva_server::recovery::{GroupState, LastMember, SurvivingStore};
 use serde_json::json;
 
 use super::Consent;
 use crate::exit;
+
+const LOST_ENTRIES: &str = ". The log is damaged: ALL LATER WRITES ARE LOST, even if acknowledged";
 
 /// Flags of `kiva ctl recover member`.
 #[derive(Debug, Args)]
@@ -56,8 +57,14 @@ pub(super) fn run_member(
     let others = member.members.iter().filter(|other| other.id != id);
     let others = Vec::from_iter(others.map(|other| printable(&other.name)));
     let (own, etcd) = member.last;
-    let object = |last: EntryId| json!({ "term": last.term.0, "index": last.index.0 });
-    let text = |last: EntryId| format!("term {}, index {}", last.term.0, last.index.0);
+    let object = |GroupState { last, has_lost_entries }| json!({ "term": last.term.0, "index": last.index.0, "has_lost_entries": has_lost_entries });
+    let text = |GroupState { last, has_lost_entries }| {
+        let loss = if has_lost_entries { LOST_ENTRIES } else { "" };
+        format!("term {}, index {}{loss}", last.term.0, last.index.0)
+    };
+    // The time is that of the scheduler's entries.
+    let complete_ts =
+        Some(member.complete_ts).filter(|_| !etcd.is_some_and(|it| it.has_lost_entries));
     let plan = json!({
         "kind": "plan",
         "cluster": member.ident.cluster.get(),
@@ -65,7 +72,7 @@ pub(super) fn run_member(
         "removed": others,
         "scheduler": object(own),
         "etcd": etcd.map(object),
-        "safe_ts": member.complete_ts.0,
+        "safe_ts": complete_ts.map_or(0, |ts| ts.0),
     });
     out.answer(&plan, || {
         format!(
@@ -82,7 +89,7 @@ pub(super) fn run_member(
             member.ident.cluster,
             text(own),
             etcd.map_or("none, so it starts empty".into(), text),
-            format_time(member.complete_ts),
+            complete_ts.map_or("unknown".into(), format_time),
             if others.is_empty() { "none".into() } else { others.join(", ") },
         )
     })?;

@@ -137,12 +137,16 @@ fn show_plan(
                 "was_behind": was_behind,
                 "is_older_copy": step.source.as_ref().is_some_and(|source| !source.can_vote),
                 "has_lost_entries": step.source.as_ref().is_some_and(|it| it.has_lost_entries),
+                "has_lost_keys": step.source.as_ref().is_some_and(|it| it.has_lost_keys),
                 "safe_ts": step.source.as_ref().map(|source| source.safe_ts.0),
             }))?;
         }
         let region = region.map_or("-".into(), |region| region.to_string());
         let complete = complete_ts(step).map_or("unknown".into(), format_time);
-        let missing = missing(step, planned, behind).to_owned();
+        let mut missing = missing(step, planned, behind).to_owned();
+        if step.source.as_ref().is_some_and(|it| it.has_lost_keys) {
+            missing.push_str("; and keys in damaged files, which cannot be read");
+        }
         table.row([start, end, region, step.store.to_string(), complete, missing]);
     }
     if out.is_json() {

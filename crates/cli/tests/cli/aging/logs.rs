@@ -1,6 +1,7 @@
 //! Damage in the Raft logs of stores that have crashed.
 
 use super::*;
+use crate::cluster::TestDir;
 
 const NEEDLES: [&str; 3] = ["the first needle", "the second needle", "the third needle"];
 
@@ -27,21 +28,10 @@ impl CrashedSite {
         }
         let site = Self { directory, stores, rows: export(&server) };
         for store in 0..stores {
-            eventually(|| site.has_copied_directories(store).then_some(()));
+            eventually(|| has_copied_directories(&site.segment(store), NEEDLES[2]).then_some(()));
         }
         server.kill();
         site
-    }
-
-    /// Returns true if a store has all entries, and the second copy of their directories.
-    fn has_copied_directories(&self, store: usize) -> bool {
-        let bytes = fs::read(self.segment(store)).expect("reads");
-        let Some(last) = position_of(&bytes, NEEDLES[2]) else { return false };
-        // The end of a directory precedes the payload, whose first bytes are a command's.
-        let record = bytes[..last].windows(4).rposition(|it| it == b"\xC5rec").expect("has one");
-        let size = u32::from_le_bytes(bytes[record + 8..][..4].try_into().expect("four bytes"));
-        let directory = &bytes[record + 40..][..size as usize];
-        bytes[bytes.len() - (64 << 10)..].windows(directory.len()).any(|it| it == directory)
     }
 
     fn store(&self, number: usize) -> PathBuf {
@@ -54,10 +44,7 @@ impl CrashedSite {
 
     /// Flips a bit in the log of a store, at an offset that is found from its bytes.
     fn flip(&self, store: usize, offset: impl FnOnce(&[u8]) -> usize) {
-        let bytes = fs::read(self.segment(store)).expect("reads");
-        let at = offset(&bytes);
-        let file = fs::File::options().write(true).open(self.segment(store)).expect("opens");
-        file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("writes");
+        flip(&self.segment(store), offset);
     }
 
     fn flip_entry(&self, store: usize, needle: &str) {
@@ -65,10 +52,7 @@ impl CrashedSite {
     }
 
     fn flip_record_header(&self, store: usize) {
-        self.flip(store, |bytes| {
-            let payload = position_of(bytes, NEEDLES[1]).expect("is in the log");
-            bytes[..payload].windows(4).rposition(|it| it == b"\xC5rec").expect("has one") + 20
-        });
+        self.flip(store, |bytes| record_of(bytes, NEEDLES[1]) + 20);
     }
 
     fn start(&self) -> Server {
@@ -86,8 +70,34 @@ impl CrashedSite {
     }
 }
 
+/// Returns true if a segment has the entry with a text, and the second copy of its directory.
+pub(crate) fn has_copied_directories(segment: &Path, text: &str) -> bool {
+    let bytes = fs::read(segment).expect("reads");
+    if position_of(&bytes, text).is_none() {
+        return false;
+    }
+    let record = record_of(&bytes, text);
+    let size = u32::from_le_bytes(bytes[record + 8..][..4].try_into().expect("four bytes"));
+    let directory = &bytes[record + 40..][..size as usize];
+    bytes[bytes.len() - (64 << 10)..].windows(directory.len()).any(|it| it == directory)
+}
+
+/// Flips a bit in a segment, at an offset that is found from its bytes.
+pub(crate) fn flip(segment: &Path, offset: impl FnOnce(&[u8]) -> usize) {
+    let bytes = fs::read(segment).expect("reads");
+    let at = offset(&bytes);
+    let file = fs::File::options().write(true).open(segment).expect("opens");
+    file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("writes");
+}
+
+/// Returns the offset of the record with a text.
+pub(crate) fn record_of(bytes: &[u8], text: &str) -> usize {
+    let payload = position_of(bytes, text).expect("is in the log");
+    bytes[..payload].windows(4).rposition(|it| it == b"\xC5rec").expect("has one")
+}
+
 /// Searches the records, which are few and at the start.
-fn position_of(bytes: &[u8], text: &str) -> Option<usize> {
+pub(crate) fn position_of(bytes: &[u8], text: &str) -> Option<usize> {
     bytes[..1 << 20].windows(text.len()).position(|it| it == text.as_bytes())
 }
 
@@ -100,6 +110,59 @@ fn another_damaged_entry_on_each_replica_needs_no_operator() {
         }
         site.assert_heals().wait_for_log("repaired the log from another replica");
     }
+}
+
+/// Each round flips a bit in all three logs. `KIVA_FULL_SIZE` makes that 200 places.
+#[test]
+fn stores_start_and_heal_with_a_flipped_bit_anywhere_in_their_logs() {
+    let rounds = if std::env::var_os("KIVA_FULL_SIZE").is_some() { 67 } else { 1 };
+    let mut seed = 7;
+    for _ in 0..rounds {
+        let site = CrashedSite::new(3);
+        for store in 0..3 {
+            site.flip(store, |bytes| {
+                // Between the records and the copies of their directories are only zeros.
+                let is_used = |sector: &usize| bytes[*sector..][..64] != [0; 64];
+                let ends = [0..1 << 20, bytes.len() - (64 << 10)..bytes.len()];
+                let used = Vec::from_iter(ends.into_iter().flatten().step_by(64).filter(is_used));
+                let drawn = kiva_base::split_mix::next(&mut seed) as usize;
+                let at = used[drawn / 64 % used.len()] + drawn % 64;
+                println!("store {store}: byte {at}");
+                at
+            });
+        }
+        let server = site.start();
+        assert_eq!(export(&server), site.rows);
+        server.ctl(&["raw", "put", "r/later", "1"]).done();
+        eventually(|| (server.ctl(&["region", "check"]).code == Some(0)).then_some(()));
+        eventually(|| server.ctl(&["status"]).stdout.starts_with("Healthy").then_some(()));
+    }
+}
+
+#[test]
+fn the_plan_of_a_recovery_shows_the_entry_that_the_survivor_cannot_read() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let [a, b, c] = ["a", "b", "c"].map(|name| dir.store(name, &scheduler));
+    replicated(&scheduler, 3);
+    compact(&scheduler, &[]);
+    for (number, value) in NEEDLES.into_iter().enumerate() {
+        scheduler.ctl(&["raw", "put", &format!("r/{number}"), value]).done();
+    }
+    let stores = objects(&scheduler.ctl(&["store", "list", "--json"]).done());
+    let lost = stores.iter().filter(|it| it["address"] != c.address.as_str());
+    let lost = Vec::from_iter(lost.map(|it| it["id"].to_string())).join(",");
+    let segment = Path::new(&dir.path("c")).join("log/0000000001.log");
+    eventually(|| has_copied_directories(&segment, NEEDLES[2]).then_some(()));
+    for store in [a, b, c] {
+        store.kill();
+    }
+    flip(&segment, |bytes| position_of(bytes, NEEDLES[1]).unwrap());
+
+    let _survivor = dir.store("c", &scheduler);
+    let plan = scheduler.ctl(&["recover", "stores", "--lost", &lost, "--dry-run"]).done();
+    assert!(plan.contains("its log cannot be read: that write and all later ones"), "{plan}");
+    assert!(plan.contains("Writes of ANY AGE may be lost"), "{plan}");
 }
 
 #[test]

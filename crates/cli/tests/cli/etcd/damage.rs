@@ -11,6 +11,7 @@ use rustix::process::Signal;
 
 use super::client::*;
 use super::members::Members;
+use crate::aging::logs::{flip, has_copied_directories, position_of, record_of};
 use crate::aging::{KEYS, files_by_size, flip_bit, value};
 use crate::monitoring::{self, scrape};
 use crate::process::kiva;
@@ -153,6 +154,46 @@ async fn a_member_starts_without_its_settings_and_its_list_of_members() {
     eventually(async || (monitoring::get(&address, "/readyz").0 == 200).then_some(())).await;
     members.kill(0);
     members.client(1).await.insist("k").await;
+}
+
+#[tokio::test]
+async fn the_only_member_continues_without_the_damaged_part_of_its_log() {
+    for loses_directory in [false, true] {
+        let (mut members, etcd) = Members::one("").await;
+        let needles = ["first-needle", "second-needle", "third-needle"];
+        for needle in needles {
+            etcd.insist(needle).await;
+        }
+        let segment = members.path("0/etcd/log/0000000001.log");
+        monitoring::eventually(|| has_copied_directories(&segment, needles[2]).then_some(()));
+        members.kill(0);
+        if loses_directory {
+            flip(&segment, |bytes| record_of(bytes, needles[1]) + 20);
+            flip(&segment, |bytes| bytes.len() - 30);
+            members.assert_refused(0, "kiva ctl recover member");
+        } else {
+            flip(&segment, |bytes| position_of(bytes, needles[1]).unwrap());
+        }
+
+        let directory = members.path("0").display().to_string();
+        let salvage = kiva(&["ctl", "data", "salvage", "--data-dir", &directory, "--yes"]);
+        assert!(
+            salvage.code == Some(1) && salvage.stderr.contains("recover member"),
+            "{salvage:?}"
+        );
+        let forced = format!("{} --force-new-cluster", members.command(0));
+        let forced = kiva(&Vec::from_iter(forced.split_whitespace()));
+        assert!(forced.stderr.contains("the log is damaged"), "{forced:?}");
+        let plan = kiva(&["ctl", "recover", "member", "--data-dir", &directory, "--yes"]).done();
+        assert!(plan.contains("LATER WRITES ARE LOST") && plan.contains("date: unknown"), "{plan}");
+
+        members.start_one(0);
+        let etcd = members.client(0).await;
+        etcd.insist("later").await;
+        for (needle, count) in needles.into_iter().zip([1, 0, 0]) {
+            assert_eq!(etcd.range(key(needle)).await.count, count, "{needle}");
+        }
+    }
 }
 
 /// Damages the tables with the scheduler's records of a running member, unless they are changing.

@@ -220,7 +220,11 @@ fn a_forced_single_voter_serves_and_dissolves_the_old_group_if_that_returns() {
     acknowledge_with(&mut cluster, 3, "a");
     cluster.isolate(3);
     let store = cluster.store(3);
-    let forced = force_single_voter(&store.engine, &store.opened.log, region_id(REGION), store.id);
+    let force = |planned| {
+        force_single_voter(&store.engine, &store.opened.log, (region_id(REGION), store.id), planned)
+    };
+    assert!(force(kiva_raft::Index(u64::MAX / 2)).is_err(), "the log ends before the plan does");
+    let forced = force(kiva_raft::Index::ZERO);
     assert!(forced.unwrap().is_some());
     cluster.crash(3);
     cluster.tick(SETTLE_TICKS);
