@@ -427,6 +427,7 @@ impl SimCluster {
                 self.damage_files(position, sim);
                 self.fail_reads(sim);
                 self.read_zeros(sim);
+                self.fill_disk(position, sim);
                 let machine = &mut self.machines[position];
                 let next = machine.next_maintenance(now);
                 let local = machine.clock.now();

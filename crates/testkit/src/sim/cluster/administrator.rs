@@ -167,7 +167,8 @@ impl Administrator {
         .await;
     }
 
-    /// Two machines lose their disks, at a moment when the others have all committed entries.
+    /// Two machines lose their disks, at a moment when the others have all committed entries. Their
+    /// logs may be damaged for a while.
     async fn lost_majority(&mut self) {
         let hosts = [self.hosts[0], self.hosts[1]];
         self.begin("recoveries", &hosts);
@@ -191,12 +192,16 @@ impl Administrator {
             self.start(&hosts).await;
         }
         self.notice().await;
+        if self.with(|it| it.rng.index(3) > 0).await {
+            self.ports.handle.run(SimCluster::damage_logs_for_a_while).await;
+        }
         while let result @ (Ok(false) | Err(_)) = self.recover(&lost).await {
             self.ports.handle.post(move |it, sim| {
                 it.trace(sim, Host::Simulator, format_args!("recovery goes on: {result:?}"));
             });
             self.sleep(500..3_000).await;
         }
+        self.with(SimCluster::end_log_damage).await;
         self.start(&hosts).await;
     }
 
@@ -208,6 +213,13 @@ impl Administrator {
             clock: Arc::new(self.ports.clock.clone()),
         };
         let survey = recovery.survey(lost).await?;
+        // The administrator believes the plan, and waits for the disk only if it shows a loss.
+        let mut sources = survey.plan.steps.iter().filter_map(|step| step.source.as_ref());
+        if sources.any(|it| it.has_lost_entries) {
+            self.with(|it| it.count("plans with lost entries", 1)).await;
+            self.with(SimCluster::end_log_damage).await;
+            return Ok(false);
+        }
         recovery.fence(&survey).await?;
         for step in survey.plan.steps.iter().take(1 + self.rng.index(10)) {
             recovery.run(&survey, step).await?;

@@ -70,8 +70,10 @@ pub struct SimConfig {
     pub has_bad_sectors: bool,
     /// True if sectors of their files read as zeros for a while, on all stores at once.
     pub reads_zeros: bool,
-    /// True if bits flip in the Raft logs of all stores.
+    /// True if bits flip in the Raft logs of all stores, and with bad sectors those too.
     pub damages_logs: bool,
+    /// True if disks have only their reserve left for a while.
+    pub fills_disks: bool,
     /// Engines report write pressure for some seconds after each start.
     pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
@@ -187,6 +189,7 @@ impl SimConfig {
             has_bad_sectors: false,
             reads_zeros: false,
             damages_logs: false,
+            fills_disks: false,
             is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,
@@ -267,6 +270,16 @@ impl SimConfig {
         self.tiny_knobs.retain(|knob| kiva_engine::knobs::ALL.contains(knob));
         self.tiny_knobs.remove(&kiva_engine::knobs::DEAD_STRETCHES_MAX.name());
         self.has_many_keys = true;
+    }
+
+    /// Switches each kind of damage on in a third of the seeds.
+    pub fn draw_damage(&mut self, rng: &SimRng) {
+        let mut rng = rng.stream("damage");
+        let [logs, bits, sectors, zeros] = [(); 4].map(|()| rng.index(3) == 0);
+        self.damages_logs = logs;
+        self.flips_bits = bits;
+        self.has_bad_sectors = sectors;
+        self.reads_zeros = zeros;
     }
 
     /// Returns true if tables and blob files get damage that stays.

@@ -1,4 +1,4 @@
-//! Lost disks, damaged logs, and stores that exclude their replicas for a while.
+//! Lost and nearly full disks, damaged logs, and stores that exclude their replicas for a while.
 
 use super::SimCluster;
 use super::machine::Machine;
@@ -22,6 +22,22 @@ impl SimCluster {
         self.trace(sim, host, format_args!("store is replaced: {error}"));
         self.lose_disk(host, sim);
         self.inject(&Fault::StartProcess(host), sim);
+    }
+
+    /// Leaves a store only the reserve of its disk now and then, and mostly ends that.
+    pub(super) fn fill_disk(&mut self, position: usize, sim: &SimContext) {
+        if !self.config.fills_disks {
+            return;
+        }
+        let machine = &self.machines[position];
+        let Some(log) = machine.process.as_ref().map(|it| it.router.log()) else { return };
+        let was_full = log.is_disk_space_low();
+        let is_full = !self.have_faults_ended && self.rng.index(if was_full { 2 } else { 6 }) == 0;
+        machine.dir.log_disk.set_nearly_full(is_full);
+        if log.refresh_disk_space().unwrap_or(false) {
+            self.trace(sim, machine.host, format_args!("the disk is nearly full: {is_full}"));
+            self.count("nearly full disks", u64::from(is_full));
+        }
     }
 
     pub(super) fn lose_disk(&mut self, host: Host, sim: &mut SimContext) {

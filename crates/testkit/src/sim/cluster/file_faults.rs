@@ -1,8 +1,8 @@
 //! Flipped bits, bad sectors, and failed and wrong reads in the files of the engines.
 //!
-//! Any store may be damaged at any time, but damage that stays is taken back if another store has
-//! lost the same keys, or if their other voters are leaving already. So each key keeps a good copy,
-//! unless a later step of Kiva takes it. Faults that pass may hit all copies at once.
+//! Any store may be damaged at any time, also where others have lost the same keys. But damage that
+//! stays is taken back unless each key keeps a good copy on a voter that is not leaving. So only a
+//! later step of Kiva can take the last one. Faults that pass may hit all copies at once.
 
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
 use kiva_engine::Cf;
@@ -59,24 +59,40 @@ impl SimCluster {
             (FileDamage::FlippedBit, "a bit flips", "damaged files")
         };
         disk.damage(bit, damage);
-        let mut others = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
-        let has_copies = without_copy(&others).is_none();
-        let own = others.remove(position);
-        let is_lost_twice = |(cf, range): &(Cf, KeyRange)| {
-            others.iter().any(|it| !it.lost_in(*cf).within(range).is_empty())
-        };
-        let mut regions = others.iter().chain([&own]).flat_map(|it| &it.records);
-        let has_sources = regions.all(|(region, state)| {
-            !own.lost.iter().any(|(_, range)| range.overlaps(&region.range))
-                || region.peers.iter().any(|peer| self.stays_source((region, state), peer, &others))
-        });
-        if !has_copies || !has_sources || own.lost.iter().any(is_lost_twice) {
+        let copies = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
+        let own = &copies[position];
+        let is_hit = |region: &Region| own.lost.iter().any(|(_, it)| it.overlaps(&region.range));
+        let mut regions = copies.iter().flat_map(|it| &it.records).filter(|(it, _)| is_hit(it));
+        if without_copy(&copies).is_some()
+            || !regions.all(|(region, state)| self.has_sources((region, state), own, &copies))
+        {
             return disk.undo(bit, damage);
         }
+        let is_lost_twice = |(cf, range): &(Cf, KeyRange)| {
+            copies.iter().filter(|it| !it.lost_in(*cf).within(range).is_empty()).count() > 1
+        };
+        self.count("keys lost on two stores", u64::from(own.lost.iter().any(is_lost_twice)));
         self.trace(sim, self.machines[position].host, format_args!("{event} in the engine"));
         self.count(counted, 1);
-        let damaged = others.iter().chain([&own]).filter(|it| !it.lost.is_empty()).count();
+        let damaged = copies.iter().filter(|it| !it.lost.is_empty()).count();
         self.count("times with three damaged stores", u64::from(damaged >= 3));
+    }
+
+    /// Returns true if each key of a region that `own` has lost is intact on a lasting source.
+    fn has_sources(
+        &self,
+        (region, state): (&Region, &ApplyState),
+        own: &StoredCopy,
+        copies: &[StoredCopy],
+    ) -> bool {
+        let peers = region.peers.iter().filter(|it| self.stays_source((region, state), it, copies));
+        let sources = peers.flat_map(|peer| copies.iter().filter(|it| it.store == peer.store));
+        let sources = Vec::from_iter(sources);
+        Cf::OF_CLIENTS.into_iter().all(|cf| {
+            let lost = own.lost_in(cf).within(&region.range);
+            let good = sources.iter().map(|it| it.regions.without(&it.lost_in(cf)));
+            good.fold(lost, |rest, good| rest.without(&good)).is_empty()
+        })
     }
 
     /// Returns true for a voter with one of these copies, whose removal has not begun. One that

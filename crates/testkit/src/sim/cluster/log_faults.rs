@@ -1,14 +1,14 @@
-//! Flipped bits in the Raft logs of all stores, and crashes of all stores with such logs.
+//! Flipped bits and bad sectors in the Raft logs of all stores, and crashes with such logs.
 //!
-//! A bit may be in any durable record whose directory has its second copy. A segment gets one, and
-//! it is taken back only if it hits an entry that two other stores have not applied, or that has
-//! been hit before. So the repair never needs an operator.
+//! Damage may hit any durable record whose directory has its second copy. A segment gets it once,
+//! and it is taken back only if it hits an entry that two other stores have not applied, or that
+//! has been hit before. So the repair never needs an operator. A bit that flips back may hit any.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::RegionId;
 use kiva_raft::Index;
-use kiva_raftlog::disk::MemoryDisk;
+use kiva_raftlog::disk::{Disk, MemoryDisk};
 use kiva_raftlog::{InspectedRecord, file_name, inspect};
 use kiva_raftstore::meta::load_apply_state;
 
@@ -22,6 +22,35 @@ pub(super) struct LogDamage {
     /// Segments, by the position of their machine.
     segments: BTreeSet<(usize, u32)>,
     entries: BTreeSet<(RegionId, Index)>,
+    /// Bits that will flip back, by the position of their machine.
+    passing: Vec<(usize, LogBit)>,
+}
+
+/// Size of a sector, in proportion to the tiny segments.
+const SECTOR_BYTES: u64 = 32;
+
+/// Bit in a log.
+#[derive(Clone, Copy)]
+struct LogBit {
+    segment: u32,
+    offset: u64,
+    number: u8,
+}
+
+impl LogDamage {
+    pub(super) fn has_happened(&self) -> bool {
+        !self.segments.is_empty()
+    }
+}
+
+impl LogBit {
+    /// Flips it, unless its segment is gone.
+    fn flip(self, disk: &MemoryDisk) {
+        let name = file_name(self.segment);
+        if disk.list().is_ok_and(|names| names.contains(&name)) {
+            disk.flip_bit(&name, self.offset, self.number);
+        }
+    }
 }
 
 impl SimCluster {
@@ -32,13 +61,9 @@ impl SimCluster {
         }
         let mut damaged = 0;
         for position in 0..self.machines.len() {
-            if self.flip_log_bit(position).is_some() {
+            if self.damage_segment(position).is_some() {
                 damaged += 1;
-                self.trace(
-                    sim,
-                    self.machines[position].host,
-                    format_args!("a bit of the log flips"),
-                );
+                self.trace(sim, self.machines[position].host, format_args!("the log gets damaged"));
             }
         }
         self.count("damaged logs", damaged);
@@ -55,8 +80,54 @@ impl SimCluster {
         }
     }
 
-    /// Returns `None` if it has flipped nothing.
-    fn flip_log_bit(&mut self, position: usize) -> Option<()> {
+    /// Flips a bit in the log of each running store, which may be the last copy, and crashes it.
+    pub(super) fn damage_logs_for_a_while(&mut self, sim: &mut SimContext) {
+        for position in 0..self.machines.len() {
+            let Some(bit) = self.draw_log_bit(position) else { continue };
+            let Machine { host, ref dir, .. } = self.machines[position];
+            bit.flip(&dir.log_disk);
+            self.log_damage.segments.insert((position, bit.segment));
+            self.log_damage.passing.push((position, bit));
+            self.trace(sim, host, format_args!("crashes with a bit that will flip back"));
+            self.inject(&Fault::StopProcess(host, StopMode::Killed), sim);
+            self.inject(&Fault::StartProcess(host), sim);
+        }
+    }
+
+    /// Flips these bits back.
+    pub(super) fn end_log_damage(&mut self) {
+        for (position, bit) in self.log_damage.passing.drain(..) {
+            bit.flip(&self.machines[position].dir.log_disk);
+        }
+    }
+
+    /// Returns `None` if it has damaged nothing.
+    fn damage_segment(&mut self, position: usize) -> Option<()> {
+        let bit = self.draw_log_bit(position)?;
+        let is_sector = self.config.has_bad_sectors && bit.number < 4;
+        let disk = self.machines[position].dir.log_disk.clone();
+        // It ends at the bit, and so before the records without a second copy.
+        let sector = (bit.offset + 1).saturating_sub(SECTOR_BYTES)..bit.offset + 1;
+        let toggle = |sector| {
+            if is_sector {
+                disk.set_bad_sector(&file_name(bit.segment), sector);
+            } else {
+                bit.flip(&disk);
+            }
+        };
+        toggle(sector);
+        let hit = corrupt_entries(&disk, bit.segment);
+        if hit.iter().any(|entry| !self.has_spare_copies(position, *entry)) {
+            toggle(0..0);
+            return None;
+        }
+        self.count("bad sectors in logs", u64::from(is_sector));
+        self.log_damage.segments.insert((position, bit.segment));
+        self.log_damage.entries.extend(hit);
+        Some(())
+    }
+
+    fn draw_log_bit(&mut self, position: usize) -> Option<LogBit> {
         let machine = &self.machines[position];
         // After a failed sync the copy of a directory may not be durable.
         machine.running().filter(|_| !machine.has_disk_fault())?;
@@ -73,17 +144,7 @@ impl SimCluster {
         if self.log_damage.segments.contains(&(position, *segment)) {
             return None;
         }
-        let bit = self.rng.index(8) as u8;
-        let flip = || disk.flip_bit(&file_name(*segment), at - base, bit);
-        flip();
-        let hit = corrupt_entries(&disk, *segment);
-        if hit.iter().any(|entry| !self.has_spare_copies(position, *entry)) {
-            flip();
-            return None;
-        }
-        self.log_damage.segments.insert((position, *segment));
-        self.log_damage.entries.extend(hit);
-        Some(())
+        Some(LogBit { segment: *segment, offset: at - base, number: self.rng.index(8) as u8 })
     }
 
     fn has_spare_copies(&self, position: usize, (region, index): (RegionId, Index)) -> bool {

@@ -384,6 +384,9 @@ pub fn simulate_clients(
             config.spares_majority = true;
             config.host_etcd(&sim.rng);
         }
+        if matches!(kind, WorkloadKind::Scheduler | WorkloadKind::Etcd) {
+            config.draw_damage(&sim.rng);
+        }
         if kind == WorkloadKind::Placement {
             config.enable_splits(&sim.rng);
             config.stores = 5;

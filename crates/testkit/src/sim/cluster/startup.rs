@@ -80,7 +80,7 @@ impl SimCluster {
         let scheduler = SimConnection::new(ports.clone(), self.scheduler.leader.cluster_id());
         let options = kiva_raftlog::Options { segment_size: self.config.segment_size };
         let is_cold = number.is_multiple_of(4) && !self.have_faults_ended;
-        let may_be_damaged = self.config.damages_logs;
+        let may_be_damaged = self.log_damage.has_happened();
         let machine = self.machine(host);
         machine.dir.log_disk.set_cache_cold(is_cold);
         let opened = Log::open(Arc::new(machine.dir.log_disk.clone()), options)?;

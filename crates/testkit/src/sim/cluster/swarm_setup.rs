@@ -71,6 +71,7 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         TimeJumps => &["time jumps"],
         DiskFaults => &["slow disks", "stalled disks", "failed syncs", "full disks"],
         SlowThreads => &["stalled tasks", "delayed requests"],
+        NearlyFullDisks => &["nearly full disks"],
         DamagedLogs => &["damaged logs"],
         DamagedFiles => &["damaged files"],
         BadSectors => &["bad sectors"],
@@ -137,6 +138,7 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
     config.task_stalls = with(SlowThreads, 2);
     config.has_maintenance = features.has(Maintenance);
+    config.fills_disks = features.has(NearlyFullDisks);
     // Below cluster version 7, a damaged entry needs a leader with a whole log.
     config.damages_logs = features.has(DamagedLogs) && !features.has(Upgrade);
     config.flips_bits = features.has(DamagedFiles);

@@ -129,7 +129,9 @@ pub enum SwarmFeature {
     DiskFaults,
     /// Requests and background tasks that are not scheduled for seconds.
     SlowThreads,
-    /// Flipped bits in the logs of all stores, which then crash together.
+    /// Disks with only their reserve left, whose stores refuse writes and reclaim space.
+    NearlyFullDisks,
+    /// Flipped bits and bad sectors in the logs of all stores, which then crash together.
     DamagedLogs,
     /// Flipped bits in the files of all stores, on the tree.
     DamagedFiles,
