@@ -8,8 +8,9 @@ use super::programs::{StepContext, all};
 use crate::{licenses, tidy};
 
 /// Commits from which a cluster can be upgraded, the oldest first.
-pub(super) const RELEASES: [&str; 4] = ["797f41b", "c654ccd2", "fc6f21b1", LAST_RELEASE];
-pub(crate) const LAST_RELEASE: &str = "1f956a59";
+pub(super) const RELEASES: [&str; 5] =
+    ["797f41b", "c654ccd2", "fc6f21b1", "1f956a59", LAST_RELEASE];
+pub(crate) const LAST_RELEASE: &str = "d6e049eb";
 
 /// Test programs that start processes.
 const PROCESS_TESTS: &str = "--test=cli --test=examples --test=failover --test=kill";
@@ -144,6 +145,9 @@ pub(super) const STEPS: &[CiStep] = &[
         all(RELEASES, |commit| ci.script(&format!("compat/upgrade {commit}")))
     }),
     full("drills", Foreground, 18, |ci| ci.drills(RELEASES[0])),
+    full("damaged-logs", Foreground, 15, |ci| {
+        ci.test("--test=cli a_flipped_bit_anywhere", &[("KIVA_FULL_SIZE", "1"), IDLE_TIMEOUT])
+    }),
     full("limits", Foreground, 10, |ci| ci.task("limits")),
     full("workloads", Foreground, 15, |ci| {
         let go = |verb| ci.program(&format!("go -C compat/ycsb {verb}"));
