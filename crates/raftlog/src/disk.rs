@@ -52,6 +52,9 @@ pub trait Disk: Send + Sync {
     fn space(&self) -> io::Result<Space>;
 }
 
+/// Usual size of a sector: a page of the page cache.
+const SECTOR_BYTES: usize = 4096;
+
 /// Open file. Methods take `&self`, so readers and a writer can share it.
 pub trait DiskFile: Send + Sync {
     /// Reads into `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
@@ -72,6 +75,11 @@ pub trait DiskFile: Send + Sync {
 
     /// Returns the size in bytes.
     fn size(&self) -> io::Result<u64>;
+
+    /// Returns the unit in which reads fail, in bytes.
+    fn sector_size(&self) -> usize {
+        SECTOR_BYTES
+    }
 
     /// Extends the file to `size` bytes and reserves the disk space, so that later writes into it
     /// cannot fail for lack of space. New bytes are zero. Does nothing if the file is long enough.

@@ -38,9 +38,6 @@ use crate::{
     Log, LogOpenError, LogWriteError, OpenedLog, Options, RecoveredRegion, UnreadableRange,
 };
 
-/// Unit in which a segment is read after an error: a page of the page cache.
-const SECTOR_BYTES: usize = 4096;
-
 /// Unreadable sectors of a segment beyond which the disk counts as away. Each may take seconds.
 const BAD_SECTORS_MAX: usize = 16;
 
@@ -229,7 +226,8 @@ impl SegmentFile {
         let file = &self.prepared.file;
         self.failed = None;
         if file.read_at(0, &mut bytes).is_err() {
-            for (sector, at) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+            let size = file.sector_size();
+            for (sector, at) in bytes.chunks_mut(size).zip((0..).step_by(size)) {
                 let Err(error) = file.read_at(at as u64, sector) else { continue };
                 sector.fill(0);
                 let mut failed = self.failed.take().map_or(Vec::new(), |(failed, _)| failed);
@@ -296,14 +294,17 @@ fn find_end(mut files: LogFiles) -> io::Result<RecoveredLog> {
     for (number, used) in &mut files.used {
         let scan = &used.scan;
         let durable = known_durable.saturating_sub(used.base()) as usize;
+        let size = used.prepared.file.sector_size();
         // Zeros there would pass for the torn end of a crash.
         let hides_end = |at: &usize| {
             Some(*number) == last_number
-                && *at + SECTOR_BYTES > durable.min(scan.end)
+                && *at + size > durable.min(scan.end)
                 && *at < scan.end + RECORD_HEADER
         };
+        let is_in_gap =
+            |at: &usize| scan.unreadable.iter().any(|(start, end)| at < end && *start < at + size);
         let hides_records = |(failed, _): &mut (Vec<usize>, _)| {
-            !scan.unreadable.is_empty() || failed.iter().any(hides_end)
+            failed.iter().any(|at| is_in_gap(at) || hides_end(at))
         };
         if let Some((_, error)) = used.failed.take_if(hides_records) {
             return Err(error);

@@ -242,8 +242,8 @@ impl MemoryDisk {
         contents.flip_bit(offset, bit);
     }
 
-    /// Makes the reads of these bytes of a file fail, and of no others. A write to them ends that,
-    /// as a disk then remaps the sector.
+    /// Makes these bytes a sector of a file whose reads fail, as those of no other. A write to it
+    /// ends that, as a disk then remaps the sector.
     ///
     /// # Panics
     /// If the file does not exist.
@@ -419,6 +419,12 @@ struct MemoryFile {
 }
 
 impl DiskFile for MemoryFile {
+    fn sector_size(&self) -> usize {
+        let state = self.disk.lock();
+        let bad = &state.files[&self.number].bad_sector;
+        if bad.is_empty() { super::SECTOR_BYTES } else { (bad.end - bad.start) as usize }
+    }
+
     fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         if self.disk.lock().is_cache_cold {
             return Err(io::ErrorKind::WouldBlock.into());

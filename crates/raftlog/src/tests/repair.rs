@@ -113,6 +113,26 @@ fn a_bad_sector_costs_its_entries_unless_it_may_hide_the_end_of_the_log() {
 }
 
 #[test]
+fn a_bad_sector_does_not_prevent_the_start_after_a_torn_write() {
+    let options = Options { segment_size: 64 * 1024 };
+    let disk = MemoryDisk::new();
+    let log = super::open_with(&disk, options).log;
+    fill(&log, 20, 1_000);
+    let end = inspect(&disk, &mut |_| ()).expect("reads").end.0;
+    for index in [21, 22] {
+        let mut batch = LogBatch::new();
+        batch.append(region(1), &entries(1, index..index + 1, 1_000));
+        drop(log.write(&batch).expect("writes"));
+    }
+    // Only the second write has reached the disk.
+    let file = disk.open(&file_name(1), OpenMode::Existing).expect("is there");
+    file.write_at(end, &[0; 64]).and_then(|()| file.sync()).expect("writes");
+    let disk = crash(&disk);
+    disk.set_bad_sector(&file_name(1), 4096..8192);
+    assert_eq!(super::open_with(&disk, options).regions[&region(1)].last, id(1, 20));
+}
+
+#[test]
 fn the_scrub_heals_directories_and_finds_entries_in_records_of_any_size() {
     for (size, is_directory) in [(100, true), (100, false), (LOG_SCRUB_STEP_BYTES + 9, false)] {
         let disk = MemoryDisk::new();
