@@ -210,8 +210,13 @@ impl Router {
 
     /// Returns true if another replica of a region may have the keys that this one has lost.
     pub fn is_repairable(&self, region: RegionId) -> bool {
-        let delegate = self.read_delegate(region);
-        delegate.is_none_or(|it| it.info().region.peers.len() != 1 && !it.is_beyond_repair())
+        self.has_other_replicas(region)
+            && self.read_delegate(region).is_none_or(|it| !it.is_beyond_repair())
+    }
+
+    /// Returns true unless the local replica of a region is known to be its only one.
+    pub fn has_other_replicas(&self, region: RegionId) -> bool {
+        self.read_delegate(region).is_none_or(|it| it.info().region.peers.len() != 1)
     }
 
     /// Returns the read delegate of a region; `None` without a local peer.

@@ -89,7 +89,7 @@ impl LeaderLoop {
             if let Some(replica) = LeaderReplica::if_leader(&self.router, &self.clock) {
                 match self.lead(replica, observer).await {
                     Err(SchedulerOpenError::Engine(error))
-                        if error.is_unreadable() && self.router.is_repairable(REGION) =>
+                        if error.is_unreadable() && self.router.has_other_replicas(REGION) =>
                     {
                         warn!(%error, "cannot read the records of the scheduler: resigning");
                         self.transfer_leadership().await;

@@ -284,7 +284,7 @@ impl EtcdPlace {
             load_cluster_meta(view).and(load_version(view))
         };
         while matches!(load_unless_damaged(&*self.scheduler.engine().snapshot(), load), Ok(None))
-            && self.scheduler.is_repairable(REGION)
+            && self.scheduler.has_other_replicas(REGION)
         {
             sleep(RETRY_INTERVAL).await;
         }

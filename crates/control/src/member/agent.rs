@@ -203,7 +203,8 @@ impl MemberAgent {
         self.groups.hand_over(|_| true).await;
     }
 
-    /// Restarts a task that cannot read the records, as long as another member may repair them.
+    /// Restarts a task that cannot read the records, unless the member is alone. Others may repair
+    /// them, also after their own disks have failed for a while.
     async fn despite_damage<F>(&self, task: impl Fn() -> F) -> Result<Infallible, MemberError>
     where
         F: Future<Output = Result<Infallible, MemberError>>,
@@ -211,7 +212,8 @@ impl MemberAgent {
         loop {
             match task().await {
                 Err(MemberError::Records(SchedulerOpenError::Engine(error)))
-                    if error.is_unreadable() && self.groups.scheduler.is_repairable(REGION) =>
+                    if error.is_unreadable()
+                        && self.groups.scheduler.has_other_replicas(REGION) =>
                 {
                     self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
                 }
