@@ -69,6 +69,8 @@ pub(super) struct SimEtcdMember {
     pub(super) member: Arc<EtcdMember>,
     /// Migration that the group begins with.
     pub(super) followed: Option<FollowWorkload>,
+    /// True if the disks get faults for which a call may fail.
+    pub(super) may_be_unreadable: bool,
     clock: Arc<dyn Clock>,
     streams: Arc<Mutex<BTreeMap<usize, WatchStream>>>,
 }
@@ -77,7 +79,7 @@ impl SimEtcdMember {
     pub(super) fn open(router: Router, clock: Arc<dyn Clock>, options: Options) -> Self {
         let cluster = ClusterId::new(7).expect("not zero");
         let member = EtcdMember::open(cluster, router, clock.clone(), options);
-        Self { member, followed: None, clock, streams: Arc::default() }
+        Self { member, followed: None, may_be_unreadable: false, clock, streams: Arc::default() }
     }
 
     /// Starts the work of the member, until its process ends.
@@ -87,6 +89,16 @@ impl SimEtcdMember {
     }
 
     pub(super) async fn serve(&self, call: EtcdCall) -> EtcdResult<EtcdReply> {
+        match self.execute(call).await {
+            // Clients try another member, as after a timeout.
+            Err(error) if self.may_be_unreadable && error == EtcdError::CORRUPT => {
+                Err(EtcdError::TIMEOUT)
+            }
+            answer => answer,
+        }
+    }
+
+    async fn execute(&self, call: EtcdCall) -> EtcdResult<EtcdReply> {
         let member = &self.member;
         let caller = &Caller::default();
         let (header, result) = match call {

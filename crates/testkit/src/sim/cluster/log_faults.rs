@@ -2,14 +2,16 @@
 //!
 //! Damage may hit any durable record whose directory has its second copy. A segment gets it once,
 //! and it is taken back only if it hits an entry that two other stores have not applied, or that
-//! has been hit before. So the repair never needs an operator. A bit that flips back may hit any.
+//! has been hit before, or if a sector has both copies of a directory. So the repair never needs an
+//! operator. A bit that flips back may hit any entry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kiva_base::RegionId;
 use kiva_raft::Index;
 use kiva_raftlog::disk::{Disk, MemoryDisk};
-use kiva_raftlog::{InspectedRecord, file_name, inspect};
+use kiva_raftlog::{InspectedRecord, Log, file_name, inspect};
 use kiva_raftstore::meta::load_apply_state;
 
 use super::SimCluster;
@@ -35,6 +37,8 @@ struct LogBit {
     segment: u32,
     offset: u64,
     number: u8,
+    /// Offset from which the directories of records have no second copy.
+    copied: u64,
 }
 
 impl LogDamage {
@@ -104,10 +108,10 @@ impl SimCluster {
     /// Returns `None` if it has damaged nothing.
     fn damage_segment(&mut self, position: usize) -> Option<()> {
         let bit = self.draw_log_bit(position)?;
-        let is_sector = self.config.has_bad_sectors && bit.number < 4;
+        let start = bit.offset / SECTOR_BYTES * SECTOR_BYTES;
+        let sector = start..start + SECTOR_BYTES;
+        let is_sector = self.config.has_bad_sectors && bit.number < 4 && sector.end <= bit.copied;
         let disk = self.machines[position].dir.log_disk.clone();
-        // It ends at the bit, and so before the records without a second copy.
-        let sector = (bit.offset + 1).saturating_sub(SECTOR_BYTES)..bit.offset + 1;
         let toggle = |sector| {
             if is_sector {
                 disk.set_bad_sector(&file_name(bit.segment), sector);
@@ -117,7 +121,9 @@ impl SimCluster {
         };
         toggle(sector);
         let hit = corrupt_entries(&disk, bit.segment);
-        if hit.iter().any(|entry| !self.has_spare_copies(position, *entry)) {
+        if hit.iter().any(|entry| !self.has_spare_copies(position, *entry))
+            || is_sector && Log::open_read_only(Arc::new(disk.clone())).is_err()
+        {
             toggle(0..0);
             return None;
         }
@@ -144,7 +150,8 @@ impl SimCluster {
         if self.log_damage.segments.contains(&(position, *segment)) {
             return None;
         }
-        Some(LogBit { segment: *segment, offset: at - base, number: self.rng.index(8) as u8 })
+        let number = self.rng.index(8) as u8;
+        Some(LogBit { segment: *segment, offset: at - base, number, copied: end - base })
     }
 
     fn has_spare_copies(&self, position: usize, (region, index): (RegionId, Index)) -> bool {

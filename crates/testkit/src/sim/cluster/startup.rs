@@ -256,6 +256,7 @@ impl SimCluster {
         }
         if let Some(etcd) = &mut process.etcd {
             etcd.start(&spawner, EtcdConnection { host, calls, clock: clock.clone() });
+            etcd.may_be_unreadable = config.damages_files() || config.reads_zeros;
             etcd.followed.clone_from(&config.followed);
             if let Some(workload) = config.followed.clone() {
                 let member = etcd.member.clone();
