@@ -343,8 +343,8 @@ impl MessageList {
             self.add(Error, "replica_damaged", text, advice);
         } else if unreadable_files > 0 {
             let files = plural(unreadable_files as usize, "file");
-            let advice = "It tries again. If this lasts, replace the store: no other one has a copy \
-                          of its own records. Its log names the files.";
+            let advice = "It tries again. If this lasts, replace the store: no other one has a \
+                          copy of its own records. Its log names the files.";
             self.add(
                 Warning,
                 "files_unreadable",

@@ -239,7 +239,7 @@ async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
         let store = objects(&server.ctl(&["store", "list", "--json"]).done()).remove(0);
         let address = format!("http://{}", store["address"].as_str().unwrap());
         let mut tikv = TikvClient::connect(address).await.unwrap();
-        let (start_key, end_key) = ("a".into(), "b".into());
+        let [start_key, end_key] = ["a", "b"].map(Into::into);
         if is_replicated {
             let epoch = ["conf_ver", "version"].map(|it| region[it].as_u64().unwrap());
             let context = Some(Context {
