@@ -462,7 +462,9 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
     }
     let unsound = found.used.iter().filter(|(_, it)| it.header.is_none() || it.failed.is_some());
     let unsound = unsound.map(|(number, _)| *number).chain(found.is_copy_used.then_some(last));
-    for number in unsound.chain(lost.iter().map(|range| range.segment)) {
+    // A gap before the first segment is closed only when that is dropped too.
+    let first = found.used.keys().next().copied().unwrap_or(0);
+    for number in unsound.chain(lost.iter().map(|range| range.segment.max(first))) {
         shared.on_damaged_segment(number);
     }
     shared.damage.lock().ignore_poison().kept.extend(lost.iter().map(|range| range.segment));

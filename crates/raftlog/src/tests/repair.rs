@@ -133,6 +133,19 @@ fn a_bad_sector_does_not_prevent_the_start_after_a_torn_write() {
 }
 
 #[test]
+fn the_loss_of_the_oldest_segment_is_not_reported_for_good() {
+    let options = Options { segment_size: 64 * 1024 };
+    let disk = MemoryDisk::new();
+    fill(&super::open_with(&disk, options).log, 80, 1_000);
+    let disk = crash(&disk);
+    disk.remove(&file_name(1)).expect("is there");
+    let opened = super::open_with(&disk, options);
+    assert_eq!(opened.unreadable.len(), 1);
+    collect_all(&opened.log);
+    assert_eq!(super::open_with(&crash(&disk), options).unreadable, []);
+}
+
+#[test]
 fn the_scrub_heals_directories_and_finds_entries_in_records_of_any_size() {
     for (size, is_directory) in [(100, true), (100, false), (LOG_SCRUB_STEP_BYTES + 9, false)] {
         let disk = MemoryDisk::new();

@@ -22,7 +22,7 @@ use kiva_scheduler::{ClusterSettings, Member, SchedulerOpenError};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
 use kiva_server_scheduler::limits::MEMBER_SEGMENT_BYTES;
-use kiva_server_transport::log_folder::open_last_log_folder;
+use kiva_server_transport::log_folder::{has_log, open_last_log_folder};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER};
 
@@ -59,6 +59,9 @@ pub enum SchedulerRecoveryError {
     /// A file operation has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// The damaged segments of a log could not be freed, and would keep the member from starting.
+    #[error("the log in {} is still damaged: free some disk space, and repeat this", .0.display())]
+    StillDamaged(PathBuf),
     /// The engine has failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
@@ -170,7 +173,15 @@ impl LastMember {
         let state = state::load(&*self.engine.snapshot())?.ok_or(SchedulerOpenError::NoCluster)?;
         batch.append(&records_of_last_member(&state, member, SystemClock.wall_ms()));
         self.engine.write(&batch)?;
-        Ok(self.engine.flush()?)
+        self.engine.flush()?;
+        drop(self.log);
+        let folders = [self.path.clone(), self.path.join(ETCD_FOLDER)];
+        for folder in folders.into_iter().filter(|it| has_log(it)) {
+            if !open_log(&folder)?.unreadable.is_empty() {
+                return Err(SchedulerRecoveryError::StillDamaged(folder));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -281,7 +292,10 @@ fn group_state(
     Ok(state.map(|state| {
         let entries = opened.log.region(id);
         let last = last_entry(&entries, state.applied);
-        let has_lost_entries = has_lost_entries(&entries, last) || !opened.unreadable.is_empty();
+        let has_lost_entries = has_lost_entries(&entries, last)
+            || !opened.unreadable.is_empty()
+            // All segments are gone.
+            || !opened.regions.contains_key(&id);
         GroupState { last, has_lost_entries }
     }))
 }

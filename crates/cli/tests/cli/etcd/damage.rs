@@ -1,6 +1,6 @@
 //! Damaged files of members.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -158,7 +158,7 @@ async fn a_member_starts_without_its_settings_and_its_list_of_members() {
 
 #[tokio::test]
 async fn the_only_member_continues_without_the_damaged_part_of_its_log() {
-    for loses_directory in [false, true] {
+    for lost in ["entry", "directory", "segment"] {
         let (mut members, etcd) = Members::one("").await;
         let needles = ["first-needle", "second-needle", "third-needle"];
         for needle in needles {
@@ -167,7 +167,9 @@ async fn the_only_member_continues_without_the_damaged_part_of_its_log() {
         let segment = members.path("0/etcd/log/0000000001.log");
         monitoring::eventually(|| has_copied_directories(&segment, needles[2]).then_some(()));
         members.kill(0);
-        if loses_directory {
+        if lost == "segment" {
+            fs::remove_file(&segment).unwrap();
+        } else if lost == "directory" {
             flip(&segment, |bytes| record_of(bytes, needles[1]) + 20);
             flip(&segment, |bytes| bytes.len() - 30);
             members.assert_refused(0, "kiva ctl recover member");
@@ -190,7 +192,7 @@ async fn the_only_member_continues_without_the_damaged_part_of_its_log() {
         members.start_one(0);
         let etcd = members.client(0).await;
         etcd.insist("later").await;
-        for (needle, count) in needles.into_iter().zip([1, 0, 0]) {
+        for (needle, count) in needles.into_iter().zip([i64::from(lost != "segment"), 0, 0]) {
             assert_eq!(etcd.range(key(needle)).await.count, count, "{needle}");
         }
     }
