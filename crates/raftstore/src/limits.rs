@@ -289,6 +289,9 @@ pub const RESYNC_PAUSE_TIMEOUTS: u64 = 10;
 /// Election timeouts between the snapshots for a replica whose reports never pause: ten minutes.
 pub const STALE_REPORT_TIMEOUTS: u64 = 1_200;
 
+/// Longest pause between fruitless searches for space on a full disk, in steps of about a second.
+pub const RECLAIM_PAUSE_STEPS_MAX: u32 = 15;
+
 /// Most regions in one message of a roll call: 60 KiB, so that it delays no heartbeat.
 pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;
 
