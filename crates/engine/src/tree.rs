@@ -326,7 +326,9 @@ impl Shared {
             data_blocks_read: store.reads.iter().map(|it| read(&it.data_blocks)).sum(),
             scrubbed_bytes: read(&self.scrubbed_bytes),
             damaged_files: store.reports.damaged_total(),
-            unreadable_files: store.reports.damaged_files().len() as u64,
+            // Without a quarantine nothing tells when a file is readable again.
+            unreadable_files: store.reports.damaged_files().len() as u64
+                * u64::from(self.quarantines_damage()),
             ..self.background.stats()
         }
     }
