@@ -241,7 +241,7 @@ async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
         let mut tikv = TikvClient::connect(address).await.unwrap();
         let [start_key, end_key] = ["a", "b"].map(Into::into);
         if is_replicated {
-            let epoch = ["conf_ver", "version"].map(|it| region[it].as_u64().unwrap());
+            let epoch = ["conf_ver", "version"].map(|it| region["epoch"][it].as_u64().unwrap());
             let context = Some(Context {
                 region_id: region["id"].as_u64().unwrap(),
                 region_epoch: Some(RegionEpoch { conf_ver: epoch[0], version: epoch[1] }),
