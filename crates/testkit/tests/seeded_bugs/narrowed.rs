@@ -79,7 +79,7 @@ fn leader_transfers() -> FaultProfile {
     FaultProfile { placement_changes: Some(FaultTiming::ms(50..300, 0..1)), ..calm() }
 }
 
-/// Removes the delays that would leave little work in a run.
+/// Removes the delays and crashes that would leave little work in a run.
 fn brisk(config: &mut SimConfig) {
     config.stores = 3;
     config.is_overloaded = false;
@@ -87,6 +87,7 @@ fn brisk(config: &mut SimConfig) {
     config.request_delays = Probability::NEVER;
     config.task_stalls = Probability::NEVER;
     config.injected_crashes = Probability::NEVER;
+    config.damages_logs = false;
 }
 
 fn etcd(config: &mut SimConfig) -> &mut kiva_etcd::Options {
