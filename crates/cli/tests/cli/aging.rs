@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_proto::kvrpcpb::{Context, DeleteRangeRequest, UnsafeDestroyRangeRequest};
-use kiva_proto::metapb::RegionEpoch;
+use kiva_proto::metapb::{Peer, RegionEpoch};
 use kiva_proto::tikvpb::tikv_client::TikvClient;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -245,6 +245,7 @@ async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
             let context = Some(Context {
                 region_id: region["id"].as_u64().unwrap(),
                 region_epoch: Some(RegionEpoch { conf_ver: epoch[0], version: epoch[1] }),
+                peer: Some(Peer { store_id: store["id"].as_u64().unwrap(), ..Peer::default() }),
                 ..Context::default()
             });
             let request = DeleteRangeRequest { context, start_key, end_key, ..Default::default() };

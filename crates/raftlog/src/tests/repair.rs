@@ -122,7 +122,7 @@ fn a_bad_sector_does_not_prevent_the_start_after_a_torn_write() {
     for index in [21, 22] {
         let mut batch = LogBatch::new();
         batch.append(region(1), &entries(1, index..index + 1, 1_000));
-        drop(log.write(&batch).expect("writes"));
+        let _unsynced = log.write(&batch).expect("writes");
     }
     // Only the second write has reached the disk.
     let file = disk.open(&file_name(1), OpenMode::Existing).expect("is there");
