@@ -8,6 +8,7 @@ use kiva_engine::memory::MemoryEngine;
 
 use super::*;
 use crate::config::Task;
+use crate::limits::OPERATOR_HISTORY_MAX;
 use crate::log_loss::LogReport;
 use crate::members::Member;
 use crate::operator::OperatorStatus;
