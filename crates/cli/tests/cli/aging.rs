@@ -245,7 +245,11 @@ async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
             let context = Some(Context {
                 region_id: region["id"].as_u64().unwrap(),
                 region_epoch: Some(RegionEpoch { conf_ver: epoch[0], version: epoch[1] }),
-                peer: Some(Peer { store_id: store["id"].as_u64().unwrap(), ..Peer::default() }),
+                peer: Some(Peer {
+                    id: region["peers"][0]["id"].as_u64().unwrap(),
+                    store_id: store["id"].as_u64().unwrap(),
+                    ..Peer::default()
+                }),
                 ..Context::default()
             });
             let request = DeleteRangeRequest { context, start_key, end_key, ..Default::default() };

@@ -57,7 +57,10 @@ pub(super) fn run_member(
     let others = member.members.iter().filter(|other| other.id != id);
     let others = Vec::from_iter(others.map(|other| printable(&other.name)));
     let (own, etcd) = member.last;
-    let object = |GroupState { last, has_lost_entries }| json!({ "term": last.term.0, "index": last.index.0, "has_lost_entries": has_lost_entries });
+    let object = |GroupState { last, has_lost_entries }| {
+        let index = last.index.0;
+        json!({ "term": last.term.0, "index": index, "has_lost_entries": has_lost_entries })
+    };
     let text = |GroupState { last, has_lost_entries }| {
         let loss = if has_lost_entries { LOST_ENTRIES } else { "" };
         format!("term {}, index {}{loss}", last.term.0, last.index.0)
