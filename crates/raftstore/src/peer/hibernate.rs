@@ -122,6 +122,7 @@ impl PeerFsm {
             && self.voter_check.is_none()
             && self.copy_check.is_none()
             && !self.has_unfit_member()
+            && !self.has_returned_follower()
             && (!self.node.is_leader() || self.are_removals_durable());
         if !can_hibernate || self.node.quiesce().is_err() {
             return None;

@@ -82,6 +82,14 @@ impl PeerFsm {
         self.followers.reported = followers;
     }
 
+    /// Returns true if the leader has heard from a follower that is down until its next check.
+    pub(super) fn has_returned_follower(&self) -> bool {
+        let is_active = |peer: &Peer| {
+            self.node.status().progress.iter().any(|it| it.id == node_id(peer.id) && it.is_active)
+        };
+        self.followers.reported.down.iter().any(is_active)
+    }
+
     /// Returns the unhealthy followers. Between two checks none becomes down, or begins to lag.
     fn follower_report(&mut self, status: &Status, is_check: bool) -> FollowerReport {
         // A new leader takes nobody for caught up who lacks a committed entry.

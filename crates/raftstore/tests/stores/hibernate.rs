@@ -136,6 +136,23 @@ fn a_dead_store_wakes_only_regions_with_a_peer_there() {
 }
 
 #[test]
+fn a_follower_that_returns_is_not_reported_as_down_throughout_the_hibernation() {
+    let down = |cluster: &mut TestCluster| cluster.store(1).reports.last().unwrap().down.len();
+    let mut noticed = 0;
+    for absence in 20..60 {
+        let options = Options { hibernate_ticks: 33, report_ticks: 20, ..Options::new(7) };
+        let mut cluster = hibernating_with(options, 1);
+        cluster.isolate(3);
+        cluster.tick(absence);
+        noticed += down(&mut cluster);
+        cluster.heal();
+        cluster.tick(100);
+        assert_eq!((down(&mut cluster), awake(&cluster)), (0, 0), "after {absence} ticks");
+    }
+    assert!(noticed > 0);
+}
+
+#[test]
 fn a_lost_hibernate_message_causes_no_election() {
     let mut cluster = hibernating(1);
     let term = cluster.peer_info(1).term;
