@@ -258,7 +258,10 @@ impl S3Settings {
 pub(super) fn is_temporary(error: &str, has_answered: bool) -> bool {
     let status = error.split_once("status code: ").and_then(|(_, rest)| rest.get(..3));
     match status {
-        Some("408" | "429" | "500" | "502" | "503" | "504") => true,
+        // These two say that the server will never do it.
+        Some("501" | "505") => false,
+        // Proxies have codes of their own, such as 522.
+        Some(status) if matches!(status, "408" | "429") || status.starts_with('5') => true,
         Some(_) => error.contains("<Code>RequestTimeout<"),
         None => has_answered,
     }
@@ -282,6 +285,13 @@ impl HttpConnector for S3Connector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_errors_of_servers_and_proxies_pass_unless_they_are_final() {
+        let passes = |code| is_temporary(&format!("Server returned status code: {code} X"), false);
+        assert_eq!([429, 500, 507, 522, 530].map(passes), [true; 5]);
+        assert_eq!([400, 403, 501, 505].map(passes), [false; 4]);
+    }
 
     const KEYS: [(&str, &str); 2] =
         [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "hunter2\n")];

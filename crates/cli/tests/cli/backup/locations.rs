@@ -61,7 +61,9 @@ async fn a_log_shows_in_the_status_and_ends_when_its_location_is_gone() {
     eventually(async || status()["backups"][1]["time_ms"].as_u64().filter(|&ms| ms > base_ms))
         .await;
     assert_eq!(status()["backups"][0]["time_ms"], base_ms);
-    assert!(get(&site.server.address, "/metrics").1.contains("\nkiva_backup_age_seconds "));
+    let (_, metrics) = get(&site.server.address, "/metrics");
+    assert!(metrics.contains("\nkiva_backup_age_seconds "));
+    assert!(metrics.contains("\nkiva_backup_location_age_seconds{location="));
 
     fs::rename(&url, &moved).expect("writable");
     assert_eq!(eventually(async || log.try_wait().expect("a child")).await.code(), Some(1));
