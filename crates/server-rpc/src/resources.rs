@@ -85,16 +85,22 @@ impl MemoryLimit {
 /// it. A container may see only the last of them, as the root.
 fn cgroup_limit(line: &str, file: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-    let (root, name) = if controllers.is_empty() {
-        ("/sys/fs/cgroup", "memory.max")
+    let (root, names) = if controllers.is_empty() {
+        // Above the second, systemd's `MemoryHigh=`, the process is throttled.
+        ("/sys/fs/cgroup", ["memory.max", "memory.high"])
     } else if controllers.split(',').any(|controller| controller == "memory") {
-        ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+        // The second has the limit of the parents that a container does not see.
+        ("/sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"])
     } else {
         return None;
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    let limits = groups.filter_map(|group| file(&Path::new(root).join(group).join(name)));
-    limits.filter_map(|limit| limit.trim().parse().ok()).min()
+    let paths = groups.flat_map(|group| names.map(|name| Path::new(root).join(group).join(name)));
+    let limit = |text: String| {
+        let inherited = text.lines().find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+        inherited.unwrap_or(&text).trim().parse().ok()
+    };
+    paths.filter_map(|path| limit(file(&path)?)).min()
 }
 
 /// Raises the soft limit of open files as far as the system allows, and warns if it stays low.
@@ -165,6 +171,17 @@ mod tests {
         let with = |bytes| limit(groups, &[("memory/memory.limit_in_bytes", bytes)]);
         assert_eq!(with("1073741824\n"), MemoryLimit::Cgroup(GIB));
         assert_eq!(with("9223372036854771712\n"), MemoryLimit::Machine(16 * GIB));
+    }
+
+    #[test]
+    fn a_soft_limit_and_that_of_an_unseen_parent_count() {
+        let files = [("a/memory.max", "max\n"), ("a/memory.high", "1073741824\n")];
+        assert_eq!(limit("0::/a\n", &files), MemoryLimit::Cgroup(GIB));
+        let files = [
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/memory.stat", "cache 7\nhierarchical_memory_limit 1073741824\ntotal_rss 9\n"),
+        ];
+        assert_eq!(limit("4:memory:/docker/1\n", &files), MemoryLimit::Cgroup(GIB));
     }
 
     #[test]
