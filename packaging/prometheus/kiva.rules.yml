@@ -13,7 +13,10 @@ groups:
           action: "Start the server, or remove it from the targets if it is gone for good."
 
       - alert: KivaSchedulerWithoutLeader
-        expr: absent(service_member_role{job="pd"} == 1)
+        # Other labels of the targets tell clusters apart.
+        expr: >-
+          count without (instance) (up{job="pd"})
+          unless count without (instance, service) (service_member_role{job="pd"} == 1)
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -183,11 +186,21 @@ groups:
   - name: kiva.backups
     rules:
       - alert: KivaBackupOld
-        expr: kiva_backup_age_seconds > 36 * 3600
+        expr: max without (instance) (kiva_backup_location_age_seconds) > 36 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "The last backup is {{ $value | humanizeDuration }} old."
-          action: "Find out why `kiva ctl backup create` fails or does not run."
+          summary: "The last backup in one location is {{ $value | humanizeDuration }} old."
+          action: "`kiva ctl status` names it. Find out why `kiva ctl backup create` does not run."
+
+      - alert: KivaBackupMissing
+        expr: >-
+          count without (instance, service) (service_member_role{job="pd"})
+          unless count without (instance) (kiva_backup_age_seconds)
+        for: 36h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of this cluster has ever succeeded."
+          action: "Run `kiva ctl backup create`, or remove this rule if the cluster needs none."
 
       - alert: KivaBackupLogStalled
         expr: kiva_backup_logs_stalled > 0

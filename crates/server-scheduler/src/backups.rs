@@ -44,6 +44,15 @@ pub(crate) fn write_metrics(scheduler: &Scheduler, out: &mut MetricsText) {
     if let Some(age_s) = backups.map(|it| it.age_s(now_ms)).min() {
         out.gauge("kiva_backup_age_seconds", "Age of the last backup.").sample(&[], age_s);
     }
+    let help = "Age of the last backup in each location, by the hash of its name.";
+    let mut ages = out.gauge("kiva_backup_location_age_seconds", help);
+    for (key, record) in scheduler.tool_records() {
+        if let Some(hash) = key.strip_prefix(PREFIXES[0].as_bytes())
+            && let Ok(backup) = serde_json::from_slice::<BackupStatus>(&record)
+        {
+            ages.sample(&[("location", &String::from_utf8_lossy(hash))], backup.age_s(now_ms));
+        }
+    }
     out.gauge("kiva_backup_logs_stalled", "Log backups that make no progress.")
         .sample(&[], all.iter().filter(|it| it.is_stalled(now_ms)).count());
 }
