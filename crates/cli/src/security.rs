@@ -2,6 +2,7 @@
 
 use clap::Args;
 use kiva_console::exit::CliError;
+use kiva_console::output::note;
 use kiva_console::tls::TlsPathArgs;
 use kiva_server::config::{SecurityConfig, TlsSetting};
 
@@ -33,6 +34,13 @@ impl SecurityArgs {
 /// Merges the paths of the flags into the section of the file.
 pub(crate) fn merge_paths(flags: &TlsPathArgs, file: SecurityConfig) -> SecurityConfig {
     let [ca, cert, key] = flags.paths();
+    // A shell that has exported a client's certificate for `kiva ctl` passes it on to servers.
+    if let Some(variable) = std::env::var_os("KIVA_CERT_PATH")
+        && cert.as_ref().is_some_and(|it| *it == variable && *it != file.cert_path)
+        && !file.cert_path.as_os_str().is_empty()
+    {
+        note("warning: KIVA_CERT_PATH overrides cert-path in the file: unset a client's one");
+    }
     SecurityConfig {
         ca_path: ca.unwrap_or(file.ca_path),
         cert_path: cert.unwrap_or(file.cert_path),

@@ -30,9 +30,9 @@ impl Server {
 
     /// Starts `kiva`, and waits until its log has these words, whether it gets ready or not.
     pub(crate) fn start_until_log(args: &[&str], words: &str) -> Self {
-        let mut shell = Command::new("sh");
+        let mut shell = clean_shell();
         shell.args(["-c", r#"echo started; exec "$@""#, "sh", env!("CARGO_BIN_EXE_kiva")]);
-        shell.args(args).env_remove("RUST_LOG");
+        shell.args(args);
         let server = Self::spawn(shell, args, "started");
         server.wait_for_log(words);
         server
@@ -205,7 +205,7 @@ pub(crate) fn kiva_with_input(args: &[&str], write: impl FnOnce(&mut ChildStdin)
 
 fn command_after(script: &str, args: &[&str]) -> Command {
     let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());
-    let mut shell = Command::new("sh");
+    let mut shell = clean_shell();
     shell.args(["-ec", &format!(r#"{script}; exec "$@""#), "sh"]).arg(binary).args(args);
     shell
 }
@@ -213,9 +213,19 @@ fn command_after(script: &str, args: &[&str]) -> Command {
 /// Returns the command for `kiva`, started by a shell that ignores SIGXFSZ. The process inherits
 /// that, so exceeding the file size limit is an error instead of a crash.
 pub(crate) fn command(args: &[&str]) -> Command {
-    let mut command = Command::new("sh");
+    let mut command = clean_shell();
     let script = r#"trap "" XFSZ; exec "$@""#;
     command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_kiva")]);
-    command.args(args).env_remove("RUST_LOG");
+    command.args(args);
     command
+}
+
+/// Returns a shell without the variables that a developer may have exported for another cluster.
+fn clean_shell() -> Command {
+    let mut shell = Command::new("sh");
+    let of_tls = ["KIVA_TLS", "KIVA_CA_PATH", "KIVA_CERT_PATH", "KIVA_KEY_PATH"];
+    for variable in ["RUST_LOG", "KIVA_SCHEDULERS"].into_iter().chain(of_tls) {
+        shell.env_remove(variable);
+    }
+    shell
 }

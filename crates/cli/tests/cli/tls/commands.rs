@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use rustix::process::Signal;
 
 use super::{CertDir, words};
-use crate::process::{Server, kiva};
+use crate::process::{Server, command, kiva};
 
 #[test]
 fn keys_are_private_and_never_overwritten() {
@@ -115,4 +115,19 @@ fn a_playground_makes_its_certificates_once() {
     assert!(server.signal(Signal::TERM).stderr.contains("export KIVA_CA_PATH="));
     assert_eq!(ctl(&start(), &["raw", "get", "k"]), "v\n");
     assert_eq!(fs::read(dir.path("certs/ca.pem")).unwrap(), ca);
+}
+
+#[test]
+fn a_server_warns_of_an_exported_certificate_that_overrides_its_file() {
+    let dir = CertDir::new(&["ann"]);
+    let [ca, cert, key] = dir.files("node");
+    let config = dir.path("store.toml");
+    let paths = format!("ca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}");
+    fs::write(&config, format!("[security]\n{paths}")).unwrap();
+    for (name, is_warned) in [("ann", true), ("node", false)] {
+        let mut check = command(&["store", "--check-config", "--config", &config]);
+        let output = check.env("KIVA_CERT_PATH", &dir.files(name)[1]).output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(stderr.contains("KIVA_CERT_PATH overrides"), is_warned, "{stderr}");
+    }
 }
