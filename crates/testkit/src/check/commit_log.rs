@@ -110,9 +110,9 @@ impl CommitLog {
         state.keys.iter().filter(|(_, log)| log.is_destroyed).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Returns true if the transaction or import of this start timestamp has a version.
-    pub fn has_version(&self, start_ts: Timestamp) -> bool {
-        self.lock().keys.values().flat_map(|log| &log.versions).any(|it| it.start_ts == start_ts)
+    /// Returns true if the transaction or import of this start timestamp has a version of the key.
+    pub fn has_version(&self, key: &Key, start_ts: Timestamp) -> bool {
+        self.lock().keys[key].versions.iter().any(|it| it.start_ts == start_ts)
     }
 
     fn update(&self, key: &Key, change: impl FnOnce(&mut KeyLog, Event)) {

@@ -250,9 +250,12 @@ impl Replay<'_> {
             let is_right = stored.iter().any(|value| gives(&used.ops, *value, found.as_ref()));
             if !is_right && (has_own_writes || !used.is_written) {
                 let stored = Vec::from_iter(stored.into_iter().map(show)).join(" or ");
+                let versions = &self.keys[key].versions;
                 let key = key.escaped();
                 let found = show(found.as_ref());
-                return Err(format!("a read has {key} = {found}, but the commits give {stored}"));
+                return Err(format!(
+                    "a read has {key} = {found}, but the commits give {stored}\n{versions:?}"
+                ));
             }
         }
         Ok(())

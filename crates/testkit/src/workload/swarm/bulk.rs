@@ -44,21 +44,25 @@ impl SwarmClient {
             }
             let _ = self.read_all(ReadFrom::Leader).await;
             let log = self.shared.log.clone();
-            for ts in unknown.extract_if(.., |ts| log.has_version(*ts)) {
+            // An import takes several entries, and a late one could outlive the delete above it.
+            let has_ended = |(ts, keys): &mut (Timestamp, Vec<Key>)| {
+                keys.iter().all(|key| log.has_version(key, *ts))
+            };
+            for (ts, _) in unknown.extract_if(.., has_ended) {
                 self.release(ts).await;
             }
         }
     }
 
-    /// Imports some keys. Returns the timestamp if that may still happen.
-    async fn import(&mut self) -> Option<Timestamp> {
+    /// Imports some keys. Returns the timestamp and the keys if that may still happen.
+    async fn import(&mut self) -> Option<(Timestamp, Vec<Key>)> {
         let ts = self.hold_timestamp(IMPORT_TS_OFFSET).await?;
         self.pause(400).await;
         let keys = Vec::from_iter(self.shared.draw_keys(&mut self.client.rng).map(key));
         let value = self.shared.draw_value(&mut self.client.rng);
         let request = BulkRequest::Import(ts, keys.clone(), value.clone());
-        if self.request(request, keys, Some((ts, value))).await == Err(OpError::Unknown) {
-            return Some(ts);
+        if self.request(request, keys.clone(), Some((ts, value))).await == Err(OpError::Unknown) {
+            return Some((ts, keys));
         }
         self.release(ts).await;
         None
