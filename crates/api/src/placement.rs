@@ -6,9 +6,11 @@
 mod cluster;
 mod config;
 mod details;
+mod permit;
 mod upgrade;
 
 pub use cluster::*;
 pub use config::*;
 pub use details::*;
+pub use permit::*;
 pub use upgrade::*;

@@ -29,6 +29,7 @@ mod error;
 mod extension;
 mod finish;
 mod invalid;
+mod permit;
 mod pessimistic_lock;
 mod prewrite;
 mod raw;

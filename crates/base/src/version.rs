@@ -97,6 +97,8 @@ pub enum Feature {
     ReservationWaits,
     /// Messages by which a replica fetches the log entries that it cannot read from the others.
     EntryRepair,
+    /// Messages by which stores and members probe their idle links.
+    LinkProbes,
 }
 
 impl Feature {
@@ -126,6 +128,7 @@ impl Feature {
         Self::RangeRepair,
         Self::ReservationWaits,
         Self::EntryRepair,
+        Self::LinkProbes,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -164,6 +167,7 @@ impl Feature {
             Self::RangeRepair => (6, "range-repair"),
             Self::ReservationWaits => (6, "reservation-waits"),
             Self::EntryRepair => (7, "entry-repair"),
+            Self::LinkProbes => (7, "link-probes"),
         };
         (ClusterVersion(since), name)
     }

@@ -9,8 +9,10 @@ mod cluster;
 mod compact;
 mod config;
 mod data;
+mod debug;
 pub(crate) mod delete_range;
 mod drain;
+mod events;
 pub(crate) mod help;
 mod hot;
 mod http;
@@ -61,6 +63,11 @@ enum CtlCommand {
     Status,
     /// Show an overview: members, stores, running operators
     Cluster,
+    /// Show what has happened: lost nodes, permits, repairs, upgrades, settings, backups
+    Events(events::EventsArgs),
+    /// Collect what each node knows, for a bug report
+    #[command(subcommand)]
+    Debug(debug::DebugCommand),
     /// Read and write raw keys
     Raw(raw::RawArgs),
     /// Read and write keys in transactions
@@ -89,6 +96,9 @@ enum CtlCommand {
     Hot(hot::HotArgs),
     /// Show, add and remove members of the scheduler
     Member(member::MemberArgs),
+    /// Prepare a zone for maintenance
+    #[command(subcommand)]
+    Zone(drain::ZoneCommand),
     /// Check, watch and finish a rolling upgrade
     Upgrade(upgrade::UpgradeArgs),
     /// Show, add and remove users, and give them roles
@@ -129,6 +139,9 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
         let status = match args.command {
             CtlCommand::Status => status::run(connection, &mut out).await,
             CtlCommand::Cluster => cluster::run(connection, &mut out).await,
+            CtlCommand::Events(args) => events::run(&args, connection, &mut out).await,
+            CtlCommand::Debug(command) => debug::run(command, connection, &mut out).await,
+            CtlCommand::Zone(command) => drain::run_zone(command, connection, &mut out).await,
             CtlCommand::Raw(args) => raw::run(args, connection, &mut out).await,
             CtlCommand::Txn(args) => txn::run(args, connection, &mut out).await,
             CtlCommand::Watch(args) => kiva_dump::watch(&args, connection, &mut out).await,

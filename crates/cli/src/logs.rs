@@ -10,7 +10,9 @@ use kiva_base::IgnorePoison;
 use kiva_console::exit::CliError;
 use kiva_console::output::wants_colour;
 use kiva_server_rpc::monitor::log_level::{self, LogFilter};
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use kiva_server_rpc::monitor::recent_log::RecentLog;
+use tracing::Level;
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -61,7 +63,9 @@ pub(crate) fn start(args: &LogArgs, default: &str) -> Result<(), CliError> {
     let filter = EnvFilter::try_new(directives)
         .map_err(|error| CliError::usage(format!("{source} {directives:?}: {error}")))?;
     let (filter, handle) = reload::Layer::new(filter);
-    let lines = fmt::layer().with_writer(writer(args.log_file.as_deref())?);
+    // Only these levels are known to leave keys out.
+    let recent = (|| RecentLog).with_max_level(Level::INFO);
+    let lines = fmt::layer().with_writer(writer(args.log_file.as_deref())?.and(recent));
     let lines = match args.log_format.unwrap_or_default() {
         LogFormat::Text => {
             lines.with_ansi(args.log_file.is_none() && wants_colour(&io::stderr())).boxed()

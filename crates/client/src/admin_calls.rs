@@ -93,10 +93,21 @@ macro_rules! admin_calls {
                     store_id: id.get(),
                     duration_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
                 }) or NO_CLUSTER_VERSIONS => |_| Ok(());
-                /// Starts to move all leaders away from a store. The drain ends after `time`, when
-                /// the store starts again, or when the scheduler gets another leader; zero ends it
-                /// now.
+                /// Takes a permit for one store, like [`change_permits`](Self::change_permits). An
+                /// obstacle is a refusal.
                 pub fn drain_store;
+            }
+
+            /// Asks for permits to stop that last for this time; zero returns them.
+            fn change_permits(target: StopTarget, time: Duration, requester: u64) -> PermitAnswer {
+                call change_permits(ChangePermitsRequest { ..target.encode(time, requester) })
+                    or NO_PERMITS => PermitAnswer::decode;
+                /// Asks for permits to stop some nodes, which then lose their leaders. A permit
+                /// ends after `time`, or when its holder is back and caught up; zero returns it.
+                ///
+                /// `requester` is a random number of the caller's procedure, which then returns
+                /// only the permits that no other has got too. With 0 it returns any.
+                pub fn change_permits;
             }
 
             /// Starts an operator for a region and a store.

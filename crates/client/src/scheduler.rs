@@ -13,9 +13,9 @@ use crate::limits::SPLIT_ATTEMPTS_MAX;
 use crate::region_request::ClientCore;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
-    RegionInfo, RegionOrder, SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings,
-    UpgradeAction, UpgradeStatus,
+    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, PermitAnswer,
+    RegionDetail, RegionInfo, RegionOrder, SchedulerFuture, SchedulerPort, StopTarget, StoreDetail,
+    StoreInfo, StoreSettings, UpgradeAction, UpgradeStatus,
 };
 use kiva_base::api_version::{ApiVersion, KeyMode};
 

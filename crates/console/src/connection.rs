@@ -23,6 +23,8 @@ pub struct ConnectionArgs {
         value_name = "ADDR,…",
         value_delimiter = ',',
         default_value = "127.0.0.1:2379",
+        env = "KIVA_SCHEDULERS",
+        hide_env_values = true,
         global = true
     )]
     pub schedulers: Vec<String>,

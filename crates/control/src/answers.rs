@@ -76,12 +76,15 @@ impl LeaderAnswers {
             snapshot_rate: config.snapshot_rate,
             time_ms: scheduler.on_node_report(node, machine).unwrap_or(0),
             cluster_version: Some(scheduler.cluster_version()),
-            is_behind: is_starting && scheduler.is_behind(node),
+            // Whoever waits for a node to be ready asks for the next permit at once.
+            is_behind: is_starting
+                && (scheduler.permits().held().contains_key(&node)
+                    || !scheduler.has_caught_up(node)),
             ..NodeVerdict::default()
         };
         Ok(match node {
-            ClusterNode::Store(id) => {
-                NodeVerdict { is_draining: is_stopping || scheduler.is_draining(id), ..common }
+            ClusterNode::Store(_) => {
+                NodeVerdict { is_draining: is_stopping || scheduler.is_draining(node), ..common }
             }
             ClusterNode::Member(id) => NodeVerdict {
                 better_leaders: scheduler.better_leaders(id),

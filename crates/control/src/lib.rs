@@ -5,6 +5,7 @@
 //! | store | [`registration`], assembly of the [`store`], the [`agent`]'s reports, [`failover`] |
 //! | [`member`] of the scheduler | founding or joining, reports, changes of its two groups |
 //! | leader of the scheduler | [`answers`] to nodes, rounds of [`gc`], facts of the [`status`] |
+//! | `kiva ctl` | [`drain`] of nodes before their restart |
 //! | `kiva ctl recover` | [`recovery`] of regions without a majority |
 //!
 //! Time comes from a [`Clock`](kiva_base::Clock), and other processes are behind ports. The servers
@@ -14,12 +15,15 @@
 pub mod agent;
 pub mod answers;
 mod cluster_version;
+pub mod drain;
 pub mod error;
 pub mod failover;
 pub mod gc;
 mod initial_regions;
 pub mod limits;
 pub mod member;
+mod permits;
+mod pool;
 pub mod port;
 pub mod range_journal;
 pub mod recovery;

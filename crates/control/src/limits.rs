@@ -55,6 +55,9 @@ pub const STALE_REPLICA_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// interval and a half.
 pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
 
+/// Pause between the requests of a drain. Each has the scheduler look at all regions.
+pub(crate) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Time after which a stopping store gives up if no leader has left: four patrols.
 pub const RESIGN_SILENCE_MAX: Duration = Duration::from_secs(2);
 

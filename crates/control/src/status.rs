@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kiva_base::{KeyRange, PeerRole, StoreId};
+use kiva_base::{Feature, KeyRange, Peer, PeerRole, RegionId, StoreId};
 use kiva_raftlog::disk::Space;
+use kiva_raftstore::limits::LINK_PROBES_MISSED_MAX;
 use kiva_scheduler::cluster::{FreeSpace, PeerHealth, StoreHealth};
 use kiva_scheduler::coordinator::OperatorView;
+use kiva_scheduler::event::ClusterEvent;
+use kiva_scheduler::flaw::SchedulerFlaw;
 use kiva_scheduler::gc::GcBarrier;
 use kiva_scheduler::gc::progress::{GcObstacle, GcProgress};
+use kiva_scheduler::limits::STORE_SILENT;
 use kiva_scheduler::node_report::NodeCondition;
 use kiva_scheduler::operator::{OperatorStatus, OperatorStep};
 use kiva_scheduler::operator_history::OperatorOutcome;
@@ -16,9 +20,9 @@ use kiva_scheduler::upgrade::ClusterNode;
 use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
 use kiva_status::limits::ROWS_MAX;
 use kiva_status::{
-    BarrierSummary, ClusterFacts, GcHolder, GcSummary, MachineFacts, MemberState, MemberSummary,
-    NodeStanding, OperatorSummary, RegionFacts, StatusDocument, StoreLiveness, StoreSummary,
-    VoterFacts, diagnose,
+    BarrierSummary, ClusterFacts, EventSummary, GcHolder, GcSummary, LinkFacts, MachineFacts,
+    MemberState, MemberSummary, NodeKind, NodeStanding, OperatorSummary, RegionFacts,
+    StatusDocument, StoreLiveness, StoreSummary, VoterFacts, diagnose,
 };
 
 use crate::limits::REPORT_OVERDUE;
@@ -40,10 +44,13 @@ impl LeaderView {
     pub fn silent_stores(&self) -> Vec<StoreSummary> {
         let nodes = self.scheduler.node_conditions();
         let stores = self.scheduler.stores();
-        // Another store answers at the address of a replaced one.
         let stores = stores.iter().filter(|view| view.store.state != StoreState::Replaced);
         let stores = stores.filter_map(|view| self.store(view, &nodes, &Lags::new()));
-        stores.filter(|it| !it.is_live() && it.regions > 0).collect()
+        let (live, mut silent): (Vec<_>, Vec<_>) = stores.partition(StoreSummary::is_live);
+        // Another store answers at the address of a replaced one, and may at that of any other.
+        let taken = BTreeSet::from_iter(live.iter().map(|it| &it.address));
+        silent.retain(|it| it.regions > 0 && !taken.contains(&it.address));
+        silent
     }
 
     /// Returns all facts, except for backups, restores and unreachable stores.
@@ -56,7 +63,10 @@ impl LeaderView {
         let operators = operators.filter(|view| view.status == OperatorStatus::Running);
         let finished = scheduler.operator_history(ROWS_MAX).into_iter();
         let upgrade = scheduler.upgrade_status();
-        ClusterFacts {
+        let mut facts = ClusterFacts {
+            probing_nodes: BTreeSet::new(),
+            failing_links: Vec::new(),
+            events: scheduler.events(ROWS_MAX).into_iter().map(event_summary).collect(),
             is_restoring: false,
             backups: Vec::new(),
             is_upgrading: upgrade.cluster_version < upgrade.target_version,
@@ -81,6 +91,35 @@ impl LeaderView {
             finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
             gc: gc_summary(scheduler.gc_progress()),
             gc_barriers: scheduler.gc_barriers().iter().map(|it| barrier(it, time_ms)).collect(),
+        };
+        self.add_permits(&mut facts);
+        if self.probes_links() && !scheduler.has_flaw(SchedulerFlaw::IdleLinksIgnored) {
+            add_links(&mut facts, &nodes);
+        }
+        facts
+    }
+
+    fn probes_links(&self) -> bool {
+        self.scheduler.cluster_version().allows(Feature::LinkProbes)
+    }
+
+    /// Returns true if a node has not told this leader yet whether its links work.
+    fn has_unknown_links(&self, node: ClusterNode, nodes: &NodeConditions) -> bool {
+        !nodes.contains_key(&node)
+            && node != ClusterNode::Member(self.leader)
+            && self.probes_links()
+    }
+
+    fn add_permits(&self, facts: &mut ClusterFacts) {
+        let permits = self.scheduler.permits();
+        let members = facts.members.iter_mut().map(|it| (it.id, &mut it.standing));
+        let members = members.map(|(id, it)| (StoreId::new(id).map(ClusterNode::Member), it));
+        let stores = facts.stores.iter_mut().map(|it| (it.id, &mut it.standing));
+        let stores = stores.map(|(id, it)| (StoreId::new(id).map(ClusterNode::Store), it));
+        for (node, standing) in members.chain(stores) {
+            let permit = node.and_then(|node| permits.held().get(&node));
+            standing.permit_expires_in_s =
+                permit.map(|it| it.expires_ms.saturating_sub(facts.time_ms) / 1_000);
         }
     }
 
@@ -101,10 +140,12 @@ impl LeaderView {
         let space = report.and_then(|it| it.space);
         let standing = NodeStanding {
             is_behind: self.scheduler.is_behind(node)
+                || self.has_unknown_links(node, nodes)
                 || report.is_some_and(|it| it.hung_disk.is_some()),
             ..standing(node, space, lags)
         };
         MemberSummary {
+            id: member.id.get(),
             name: member.name,
             address: member.client_address,
             is_learner: member.id != self.leader && !self.scheduler.is_voting_member(member.id),
@@ -134,7 +175,8 @@ impl LeaderView {
     fn store(&self, view: &StoreView, nodes: &NodeConditions, lags: &Lags) -> Option<StoreSummary> {
         // The end of its heartbeat stream reveals a killed store long before its silence does. But
         // a stream that a live store has given up may end much later.
-        let report = nodes.get(&ClusterNode::Store(view.store.id));
+        let node = ClusterNode::Store(view.store.id);
+        let report = nodes.get(&node);
         let has_hung_up = view.stream_ended > view.last_contact
             && report.is_none_or(|report| report.age >= REPORT_OVERDUE);
         let state = match (view.store.state, self.scheduler.store_health(view)) {
@@ -160,8 +202,8 @@ impl LeaderView {
             leaders: regions.leaders,
             is_slow: !view.stats.disk.is_healthy(),
             is_stalled: view.stats.is_busy,
-            is_draining: self.scheduler.is_draining(view.store.id),
-            standing: standing(ClusterNode::Store(view.store.id), Some(space), lags),
+            is_draining: self.scheduler.is_draining(node),
+            standing: standing(node, fuller(space, report.and_then(|it| it.report.space)), lags),
             activity: None,
         })
     }
@@ -176,24 +218,42 @@ impl LeaderView {
         };
         let cluster = self.scheduler.cluster_view();
         let check = self.scheduler.voter_check();
+        let is_unknown = |id: &&StoreId| self.has_unknown_links(ClusterNode::Store(**id), nodes);
+        let unknown = BTreeSet::from_iter(cluster.stores.keys().filter(is_unknown));
+        let swaps = self.swaps();
+        let counts_wanted = !self.scheduler.has_flaw(SchedulerFlaw::PresentVotersExcuse);
         let region = |report: Arc<RegionHeartbeat>| {
-            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
-            let voters = voters.map(|peer| VoterFacts {
+            let facts = |peer: &Peer| VoterFacts {
                 store: peer.store.get(),
                 is_working: report.down_seconds(peer.id).is_none()
                     && cluster.peer_health(&report, peer) != PeerHealth::LostLog
                     && !is_hung(peer.store),
-                is_behind: !report.is_reported() || check.is_behind(&report, peer),
+                is_behind: !report.is_reported()
+                    || check.is_behind(&report, peer)
+                    || unknown.contains(&peer.store),
                 is_leaderless: leaderless
                     .contains(&(ClusterNode::Store(peer.store), report.region.id)),
-            });
+            };
+            let peers = &report.region.peers;
+            let voters = peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+            let voters = Vec::from_iter(voters.map(facts));
+            let swap = swaps.get(&report.region.id);
+            let is_promoted = |peer: &&Peer| {
+                peer.role == PeerRole::Learner && swap.is_some_and(|it| it[1] == peer.store.get())
+            };
+            let promoted = peers.iter().find(is_promoted).map(facts);
+            let voters_wanted = cluster.desired_peers(&report.region).voters;
             RegionFacts {
                 id: report.region.id.get(),
                 range: report.region.range.clone(),
                 leader_store: report.leader.map(|leader| leader.store.get()),
-                voters: voters.collect(),
-                swapped_stores: self.swapped_stores(&report),
-                voters_wanted: cluster.desired_peers(&report.region).voters,
+                swapped_stores: swap.copied().filter(|_| report.is_joint || promoted.is_some()),
+                promoted,
+                awaits_voter: voters.len() < voters_wanted
+                    && counts_wanted
+                    && cluster.awaits_voter(&report, cluster.stores.keys().copied()),
+                voters,
+                voters_wanted,
                 size_bytes: report.size_bytes,
                 load: report.load,
             }
@@ -202,18 +262,16 @@ impl LeaderView {
         regions.into_iter().map(region).collect()
     }
 
-    /// Returns the two stores in which the halves of a joint configuration differ. A heartbeat
-    /// lists the voters of both as one.
-    fn swapped_stores(&self, report: &RegionHeartbeat) -> Option<[u64; 2]> {
-        if !report.is_joint {
-            return None;
-        }
-        match self.scheduler.operator_of(report.region.id.get())?.operator.current_step()? {
-            OperatorStep::Swap { promoted, demoted } => {
-                Some([demoted.store.get(), promoted.store.get()])
+    /// Returns the stores in which the halves of joint configurations differ, or are about to. A
+    /// heartbeat lists the voters of both as one.
+    fn swaps(&self) -> BTreeMap<RegionId, [u64; 2]> {
+        let swap = |view: OperatorView| match view.operator.current_step()? {
+            OperatorStep::Swap { promoted, demoted } if view.status == OperatorStatus::Running => {
+                Some((view.operator.region, [demoted.store.get(), promoted.store.get()]))
             }
             _ => None,
-        }
+        };
+        self.scheduler.operators().into_iter().filter_map(swap).collect()
     }
 
     fn operator(&self, view: &OperatorView) -> OperatorSummary {
@@ -230,6 +288,36 @@ impl LeaderView {
             age_s: self.scheduler.operator_age(view).as_secs(),
         }
     }
+}
+
+fn add_links(facts: &mut ClusterFacts, nodes: &NodeConditions) {
+    for (node, condition) in nodes {
+        let kind = match node {
+            ClusterNode::Member(_) => NodeKind::Member,
+            ClusterNode::Store(_) => NodeKind::Store,
+        };
+        let number = |id: StoreId| match kind {
+            NodeKind::Member => Some(facts.members.iter().position(|it| it.id == id.get())? as u64),
+            NodeKind::Store => Some(id.get()),
+        };
+        let Some(from) = number(node.id()) else { continue };
+        facts.probing_nodes.extend((condition.age < STORE_SILENT).then_some((kind, from)));
+        facts.failing_links.extend(condition.report.missed_probes.iter().filter_map(|(to, it)| {
+            let is_broken = *it >= LINK_PROBES_MISSED_MAX;
+            Some(LinkFacts { kind, from, to: number(*to)?, is_broken })
+        }));
+    }
+}
+
+/// Converts an event for the status.
+pub fn event_summary(event: ClusterEvent) -> EventSummary {
+    let ClusterEvent { number, time_ms, kind, subject, text, count } = event;
+    EventSummary { number, time_ms, kind, subject, text, count }
+}
+
+/// Returns the worse of a store's disks for data and for the log. The latter's is more recent.
+fn fuller(data: Space, log: Option<Space>) -> Option<Space> {
+    log.into_iter().chain([data]).max_by_key(|space| FreeSpace::of(*space))
 }
 
 fn standing(node: ClusterNode, space: Option<Space>, lags: &Lags) -> NodeStanding {

@@ -88,6 +88,7 @@ pub mod handover;
 mod ingest;
 pub mod knobs;
 pub mod limits;
+pub mod link_probe;
 pub mod load;
 mod log_fetch;
 pub mod log_gc;

@@ -292,6 +292,15 @@ pub const STALE_REPORT_TIMEOUTS: u64 = 1_200;
 /// Longest pause between fruitless searches for space on a full disk, in steps of about a second.
 pub const RECLAIM_PAUSE_STEPS_MAX: u32 = 15;
 
+/// Shortest interval of the rounds of link probes: a little below that of a node's reports.
+pub const LINK_PROBE_INTERVAL: Duration = Duration::from_millis(900);
+
+/// Links whose turn it is in one round. With a thousand stores, each is probed twice a minute.
+pub const LINK_PROBES_PER_ROUND: usize = 32;
+
+/// Unanswered probes after which a link counts as broken.
+pub const LINK_PROBES_MISSED_MAX: u32 = 5;
+
 /// Most regions in one message of a roll call: 60 KiB, so that it delays no heartbeat.
 pub const ROLL_CALL_REGIONS_MAX: usize = 4_096;
 

@@ -12,6 +12,7 @@ use crate::consistency_check::{ConsistencyStats, DestroyedRanges};
 use crate::gc_watermark::GcWatermark;
 use crate::handover::HandoverOffers;
 use crate::knobs::REGION_HINTS_MAX;
+use crate::link_probe::LinkProbes;
 use crate::placement::FollowerLag;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
@@ -40,6 +41,8 @@ pub struct RegionRegistry {
     pub(crate) roll_calls: Arc<RollCalls>,
     /// Offers to take over leaders.
     pub(crate) handover: Arc<HandoverOffers>,
+    /// State of the links to other stores.
+    pub(crate) link_probes: Arc<LinkProbes>,
 }
 
 impl RegionRegistry {
@@ -85,6 +88,15 @@ impl RegionRegistry {
         let awake = delegates.values().filter(|it| !it.is_hibernating()).map(|it| it.info());
         let leaderless = awake.filter(|it| it.leader.is_none() && !it.region.peers.is_empty());
         leaderless.map(|info| info.region.id).collect()
+    }
+
+    /// Returns the stores of all peers of the local regions.
+    pub(crate) fn stores(&self) -> BTreeSet<StoreId> {
+        let mut stores = BTreeSet::new();
+        for delegate in self.delegates.read().ignore_poison().values() {
+            stores.extend(delegate.info().region.peers.iter().map(|peer| peer.store));
+        }
+        stores
     }
 
     pub(crate) fn follower_lags(&self) -> BTreeMap<StoreId, FollowerLag> {

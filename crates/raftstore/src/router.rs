@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{
-    Clock, Epoch, KeyRange, Moment, Peer, PeerRole, RaftTerm, Region, RegionError, RegionId,
-    StoreId, Timestamp,
+    Clock, ClusterVersion, Epoch, Feature, KeyRange, Moment, Peer, PeerRole, RaftTerm, Region,
+    RegionError, RegionId, StoreId, Timestamp,
 };
 use kiva_engine::{Engine, EngineSnapshot, WriteBatch};
 use kiva_raftlog::Log;
@@ -23,6 +23,7 @@ use kiva_raftlog::slow_store::SlowStoreDetector;
 use crate::consistency_check::ConsistencyStats;
 use crate::gc_watermark::GcWatermark;
 use crate::handover::{HandoverMsg, HandoverOffers};
+use crate::link_probe::{LinkProbeMsg, MissedProbes};
 use crate::load::Access;
 use crate::mailbox::{Mailbox, loop_of};
 use crate::message::{
@@ -417,6 +418,20 @@ impl Router {
     /// Asks these stores for such offers.
     pub fn request_handover(&self, stores: impl Iterator<Item = StoreId>) {
         self.shared.send_to_stores(stores.map(|to| (to, Content::Handover(HandoverMsg::Request))));
+    }
+
+    /// Probes some links to other stores, if the cluster version allows it, and returns the results
+    /// so far. To be called once a second.
+    pub fn probe_links(&self, version: ClusterVersion) -> MissedProbes {
+        let Shared { store, regions, clock, .. } = &*self.shared;
+        if version.allows(Feature::LinkProbes) {
+            let mut stores = regions.stores();
+            stores.remove(store);
+            let probed = regions.link_probes.next_round(&stores, clock.now()).into_iter();
+            let request = |to| (to, Content::LinkProbe(LinkProbeMsg::Request));
+            self.shared.send_to_stores(probed.map(request));
+        }
+        regions.link_probes.missed()
     }
 
     /// Raises the shortest election timeout of all peers above that of the options; zero undoes it.

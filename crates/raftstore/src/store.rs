@@ -493,6 +493,11 @@ impl StoreLoop {
                     self.reply_to_store(from.store, Content::Handover(reply));
                 }
             }
+            Content::LinkProbe(message) => {
+                if let Some(reply) = self.regions.link_probes.on_message(from.store, *message) {
+                    self.reply_to_store(from.store, Content::LinkProbe(reply));
+                }
+            }
             Content::RollCall(message) => self.on_roll_call(from.store, message),
         }
     }

@@ -15,6 +15,7 @@ use kiva_raft::{Body, EntryId, Index, Message, Term};
 
 use crate::consistency_check::ConsistencyMsg;
 use crate::handover::HandoverMsg;
+use crate::link_probe::LinkProbeMsg;
 use crate::meta::{decode_region, load_gc_watermark};
 use crate::repair::RepairMsg;
 use crate::roll_call::RollCallMsg;
@@ -86,6 +87,8 @@ pub enum Content {
     RollCall(Box<RollCallMsg>),
     /// Part of a [handover](crate::handover), likewise.
     Handover(HandoverMsg),
+    /// Part of a [probe](crate::link_probe), likewise.
+    LinkProbe(LinkProbeMsg),
 }
 
 /// Class of messages between two stores. Each has its own queue and connection, and keeps its
@@ -122,7 +125,8 @@ impl Content {
             | Self::Repair(_)
             | Self::Merge(_)
             | Self::RollCall(_)
-            | Self::Handover(_) => Lane::Control,
+            | Self::Handover(_)
+            | Self::LinkProbe(_) => Lane::Control,
         }
     }
 
@@ -142,6 +146,7 @@ impl Content {
             Self::Repair(_) => "Repair",
             Self::RollCall(_) => "RollCall",
             Self::Handover(_) => "Handover",
+            Self::LinkProbe(_) => "LinkProbe",
         }
     }
 }

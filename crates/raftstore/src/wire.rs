@@ -20,6 +20,7 @@ use kiva_raftlog::codec::{self, Input, PayloadKind};
 
 use crate::consistency_check::ConsistencyMsg;
 use crate::handover::HandoverMsg;
+use crate::link_probe::LinkProbeMsg;
 use crate::meta::{FieldReader, decode_named, encode_named};
 use crate::repair::RepairMsg;
 use crate::roll_call::RollCallMsg;
@@ -111,7 +112,9 @@ pub fn size_estimate(envelope: &Envelope) -> usize {
         Content::Merge(MergeMsg::Request { source, .. }) => {
             return ENVELOPE_SIZE * (1 + source.peers.len()) + range + bounds(&source.range);
         }
-        Content::Merge(_) | Content::Compare(_) | Content::Handover(_) => return ENVELOPE_SIZE,
+        Content::Merge(_) | Content::Compare(_) | Content::Handover(_) | Content::LinkProbe(_) => {
+            return ENVELOPE_SIZE;
+        }
     };
     let payload = match &message.body {
         // Each entry begins with term, kind and length.
@@ -172,6 +175,9 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
     match content {
         Content::Removed => out.push(REMOVED),
         Content::StoreAlive => out.push(ALIVE),
+        Content::LinkProbe(LinkProbeMsg::Request) => out.push(PROBE_REQUEST),
+        Content::LinkProbe(LinkProbeMsg::Reply) => out.push(PROBE_REPLY),
+        Content::LinkProbe(LinkProbeMsg::ReplyAndRequest) => out.push(PROBE_REPLY_AND_REQUEST),
         Content::Handover(HandoverMsg::Request) => out.push(HANDOVER_REQUEST),
         Content::Handover(HandoverMsg::Offer(newest)) => {
             out.push(HANDOVER_OFFER);
@@ -306,6 +312,9 @@ const ROLL_CALL: u8 = 25;
 const HANDOVER_REQUEST: u8 = 26;
 const HANDOVER_OFFER: u8 = 27;
 const REPAIR: u8 = 28;
+const PROBE_REQUEST: u8 = 29;
+const PROBE_REPLY: u8 = 30;
+const PROBE_REPLY_AND_REQUEST: u8 = 31;
 
 /// Size of one region in a safe-timestamp message, in bytes: current timestamps take nine.
 const SAFE_TS_SIZE: usize = 16;
@@ -411,6 +420,9 @@ fn decode_content(input: &mut Input, (from, to): (u64, u64)) -> Result<Content, 
         }
         REPAIR => return Ok(Content::Repair(Box::new(RepairMsg::decode(input)?))),
         ROLL_CALL => return Ok(Content::RollCall(Box::new(RollCallMsg::decode(input)?))),
+        PROBE_REQUEST => return Ok(Content::LinkProbe(LinkProbeMsg::Request)),
+        PROBE_REPLY => return Ok(Content::LinkProbe(LinkProbeMsg::Reply)),
+        PROBE_REPLY_AND_REQUEST => return Ok(Content::LinkProbe(LinkProbeMsg::ReplyAndRequest)),
         HANDOVER_REQUEST => return Ok(Content::Handover(HandoverMsg::Request)),
         HANDOVER_OFFER => {
             return Ok(Content::Handover(HandoverMsg::Offer(Timestamp(input.varint()?))));

@@ -67,6 +67,8 @@ pub struct StoreCondition {
     pub is_silent: bool,
     /// True while it gets no leaders back after [repeated failures](crate::node_history).
     pub is_unsteady: bool,
+    /// True while it has a [permit to stop](crate::permit), and has not restarted.
+    pub is_draining: bool,
     /// Peers that lost log entries.
     pub lost_peers: LostPeers,
     /// Number of peers, including arriving ones.
@@ -133,10 +135,13 @@ impl StoreCondition {
 
     /// Returns true if the store can get another peer.
     pub fn can_accept_peer(&self) -> bool {
-        self.may_accept_peer_soon() && self.is_healthy() && self.stats.disk != DiskHealth::Slow
+        self.may_accept_peer_soon()
+            && self.is_healthy()
+            && !self.is_draining
+            && self.stats.disk != DiskHealth::Slow
     }
 
-    /// Returns true if the store can get another peer, or is only disconnected or slow.
+    /// Returns true if the store can get another peer, or is only disconnected, drained or slow.
     pub fn may_accept_peer_soon(&self) -> bool {
         let StoreStats { capacity, available, .. } = self.stats;
         let is_full = available < capacity / 100 * STORE_FULL_PERCENT;
@@ -229,6 +234,33 @@ impl ClusterView {
         let first = RegionId::new(1).expect("not zero");
         let kinds = [PeerKind::Leader, PeerKind::Follower].into_iter();
         kinds.flat_map(|kind| regions.on_store(store, kind, first)).filter(needs).count()
+    }
+
+    /// Returns true if a region has lost a voter for good, or has never had it, and one of these
+    /// stores could take its place.
+    pub fn awaits_voter(
+        &self,
+        report: &RegionHeartbeat,
+        mut stores: impl Iterator<Item = StoreId>,
+    ) -> bool {
+        let region = &report.region;
+        let is_lost = |peer: &&Peer| {
+            matches!(self.peer_health(report, peer), PeerHealth::Down | PeerHealth::LostLog)
+        };
+        let voters = region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+        let kept = voters.clone().filter(|peer| !is_lost(peer));
+        let fits = |store| {
+            let lost = voters.clone().filter(is_lost).min_by_key(|peer| peer.store != store);
+            self.stores.get(&store).is_some_and(StoreCondition::may_accept_peer_soon)
+                && kept.clone().all(|peer| peer.store != store)
+                && self.is_isolated_place(region, lost, PeerRole::Voter, store)
+                && self.rules_allow(region, lost, PeerRole::Voter, store)
+        };
+        let count = kept.clone().count();
+        // Without a majority it takes a recovery.
+        count < self.desired_peers(region).voters
+            && 2 * count > voters.clone().count()
+            && stores.any(fits)
     }
 
     /// Returns true if the peer can be relied on now, to lead or to be part of a majority.
@@ -439,6 +471,7 @@ impl ClusterView {
             health: StoreHealth::Up,
             is_silent: false,
             is_unsteady: false,
+            is_draining: false,
             lost_peers: LostPeers::NONE,
             peers: 4,
             leaders: 0,

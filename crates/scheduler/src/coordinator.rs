@@ -424,7 +424,8 @@ impl Coordinator {
         let arriving = running.operator.receiving_store();
         let status = running.operator.advance(report, context.now);
         let has_arrived = arriving != running.operator.receiving_store();
-        // A peer must not become a voter if its store has failed or lost its log in the meantime.
+        // A peer must not become a voter if its store has since failed, lost its log or got a
+        // permit to stop.
         let added = running.operator.current_step().and_then(OperatorStep::added_voter);
         // A silent store is down only after half an hour, for which a repair or a drain cannot
         // wait.
@@ -433,6 +434,7 @@ impl Coordinator {
         let must_not_vote = report.zip(added).is_some_and(|(report, added)| {
             context.cluster.peer_health(report, added) != PeerHealth::Healthy
                 || !is_patient && !context.cluster.is_connected(added.store)
+                || context.cluster.stores.get(&added.store).is_some_and(|it| it.is_draining)
         });
         // Stores, labels and rules may have changed since the operator was created.
         let would_weaken = report

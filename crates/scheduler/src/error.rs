@@ -364,6 +364,26 @@ pub enum RequestError {
         /// Nodes that are down or have an older binary.
         nodes: Vec<ClusterNode>,
     },
+    /// A request for permits names no node of the cluster.
+    #[error("the cluster does not know {0}: `kiva ctl status` shows its nodes")]
+    NoSuchNodes(String),
+    /// Several stores have the address, and not exactly one of them runs.
+    #[error(
+        "that is the address of {}: give an id",
+        nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+    )]
+    SharedAddress {
+        /// The stores.
+        nodes: Vec<ClusterNode>,
+    },
+    /// The cluster cannot spare a node now.
+    #[error("{node} cannot stop: {obstacle}")]
+    CannotStop {
+        /// The node.
+        node: ClusterNode,
+        /// The reason.
+        obstacle: String,
+    },
     /// The message is invalid.
     #[error(transparent)]
     Malformed(#[from] WireError),

@@ -36,6 +36,14 @@ kiva_base::seeded_flaws! {
         /// A merge is prepared by moving any peer to any store of the neighbour, without that
         /// check.
         MergeIgnoresIsolation,
+        /// A region that waits for its third voter is excused like one that is meant to have two.
+        PresentVotersExcuse,
+        /// Followers that cannot reach each other count as a majority.
+        IdleLinksIgnored,
+        /// A permit to stop is saved although another one was granted since its decision.
+        PermitsDecidedApart,
+        /// An address names the newest store that has it, also if that one is away.
+        NewestStoreOwnsAddress,
     }
 }
 

@@ -356,8 +356,20 @@ pub const CLUSTER_TIME_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Time for which the reported versions of a node are valid: several reports may get lost.
 pub const VERSION_REPORT_TTL: Duration = Duration::from_secs(10);
 
-/// Longest drain of a store. A forgotten one must not leave it without leaders for good.
-pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Latest events that are kept: a few hundred kilobytes.
+pub const EVENTS_MAX: u64 = 1_000;
+
+/// Characters that are kept of the subject and of the text of an event.
+pub const EVENT_TEXT_MAX: usize = 200;
+
+/// Time in which repetitions of an event are only counted, so that a repair displaces no others.
+pub const EVENT_MERGE_MS: u64 = 600_000;
+
+/// Most time by which a permit may be short of a request, instead of being saved again.
+pub const PERMIT_RENEWAL_SLACK: Duration = Duration::from_secs(5);
+
+/// Longest time of a permit to stop. A forgotten one must not block all others for good.
+pub const PERMIT_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Largest `arriving-max` that a scheduler of cluster version 1 loads.
 pub const VERSION_1_ARRIVING_MAX: usize = 1_024;

@@ -21,6 +21,7 @@ pub struct MachineMonitor {
     logs: Mutex<Vec<(String, Log)>>,
     /// True if the last report had a hung disk.
     was_hung: AtomicBool,
+    started_ms: u64,
     is_starting: AtomicBool,
     is_stopping: AtomicBool,
 }
@@ -30,6 +31,7 @@ impl MachineMonitor {
     pub fn new(system: Arc<dyn Clock>) -> Self {
         let clock = Arc::new(ClusterClock::new(system));
         Self {
+            started_ms: clock.system.wall_ms(),
             clock,
             logs: Mutex::default(),
             was_hung: false.into(),
@@ -93,6 +95,7 @@ impl MachineMonitor {
             wall_ms: Some(self.clock.system.wall_ms()),
             hung_disk,
             space: self.space(),
+            started_ms: self.started_ms,
             is_starting: self.is_starting(),
             is_stopping: self.is_stopping(),
             ..NodeReport::default()

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kiva_base::{Moment, StoreId};
+use kiva_base::{Moment, RegionId, StoreId};
 
 use crate::limits::{
     LEADER_BACKOFF_MAX, LEADER_BACKOFF_MIN, STOP_ANNOUNCEMENT_TTL, VERSION_REPORT_INTERVAL,
@@ -22,6 +22,8 @@ pub struct NodeHistory {
     /// Nodes whose last report announced an orderly stop, with the time of that report.
     stopping: BTreeMap<ClusterNode, Moment>,
     starts: BTreeMap<StoreId, Moment>,
+    /// Starting stores that were looked at, each with a region that still waits for a voter on it.
+    pub(crate) awaited_by: BTreeMap<StoreId, Option<RegionId>>,
 }
 
 /// Recent failures of one node.
@@ -75,6 +77,7 @@ impl NodeHistory {
     /// Takes note of the start of a store.
     pub fn on_start(&mut self, store: StoreId, now: Moment) {
         self.starts.insert(store, now);
+        self.awaited_by.remove(&store);
     }
 
     /// Returns the time since the start of a store, if that was in this term.

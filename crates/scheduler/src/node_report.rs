@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kiva_base::{RegionId, StoreId, Timestamp};
 use kiva_raftlog::disk::Space;
+use kiva_raftstore::link_probe::MissedProbes;
 use kiva_raftstore::placement::FollowerLag;
 
 use crate::upgrade::ClusterNode;
@@ -24,6 +25,12 @@ pub struct NodeReport {
     pub space: Option<Space>,
     /// Nodes of its kind on which followers of its leaders are down or pending.
     pub lags: BTreeMap<StoreId, FollowerLag>,
+    /// Nodes of its kind that have left its latest probes unanswered.
+    pub missed_probes: MissedProbes,
+    /// True while one of its replicas cannot read some data.
+    pub is_damaged: bool,
+    /// System clock at the start of its process; zero from an older binary.
+    pub started_ms: u64,
     /// True until the node has heard that it has caught up after its start.
     pub is_starting: bool,
     /// True during an orderly stop.

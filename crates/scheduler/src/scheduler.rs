@@ -6,17 +6,20 @@
 //! and rules, `rule_groups` for the rules and labels of clients, `members` for the scheduler's own
 //! members, `gc` for safe points, `gc_tracker` for snapshots in use and stalled collection,
 //! `quotas` for resource groups, `time` for the reports of nodes and their clocks, `upgrade` for
-//! the cluster version and drains, `zones` for the settings that name zones.
+//! the cluster version, `permits` for stops, `events` for those of nodes, `zones` for the settings
+//! that name zones.
 
 mod auth;
 mod backup;
 mod config;
+mod events;
 mod fence;
 mod gc;
 mod gc_tracker;
 mod members;
 pub(crate) mod metrics;
 mod nodes;
+mod permits;
 mod placement;
 mod placer;
 mod quotas;
@@ -41,6 +44,7 @@ use kiva_engine::{Engine, EngineSnapshot};
 use crate::cluster_time::ClusterTime;
 use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
+use crate::event::describe;
 use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::id::IdAllocator;
 use crate::knobs::{REGIONS_COPIED_MAX, REGIONS_SAVED_MAX};
@@ -125,10 +129,12 @@ struct Shared {
 /// Right to save changes.
 #[derive(Default)]
 struct StateWriter {
-    /// Change that is being saved. If its caller has dropped the future, the next writer completes
-    /// it.
-    in_flight: Option<(StateCommand, BoxFuture<'static, Result<(), LeadershipLost>>)>,
+    /// Change that is being saved, with its events. If its caller has dropped the future, the next
+    /// writer completes it.
+    in_flight: Option<([StateCommand; 2], PendingSave)>,
 }
+
+type PendingSave = BoxFuture<'static, Result<(), LeadershipLost>>;
 
 type StateWriterGuard<'a> = WaitingGuard<'a, StateWriter>;
 
@@ -340,6 +346,11 @@ impl Scheduler {
         self.timestamps(1).await.map(drop)
     }
 
+    /// Returns true if a test has activated this seeded bug.
+    pub fn has_flaw(&self, flaw: SchedulerFlaw) -> bool {
+        self.shared.flaws.has(flaw)
+    }
+
     fn has_lease(&self) -> bool {
         self.shared.storage.has_lease() || self.shared.flaws.has(SchedulerFlaw::UncheckedLease)
     }
@@ -510,10 +521,12 @@ impl Scheduler {
     // Background maintenance.
 
     /// Saves deferred changes: the next range of timestamps and ids before requests have to wait
-    /// for it, regions from heartbeats, finished operators, tombstones of emptied stores, and the
-    /// expiry of labels. Called periodically.
+    /// for it, regions from heartbeats, finished operators, tombstones of emptied stores, events,
+    /// and the ends of permits and labels. Called periodically.
     pub async fn maintain(&self) -> Result<(), LeadershipLost> {
+        self.end_permits().await?;
         let mut writer = self.writer().await?;
+        self.save_node_events(&mut writer).await?;
         self.tombstone_empty_stores(&mut writer).await?;
         self.save_operator_history(&mut writer).await?;
         self.expire_region_labels(&mut writer).await?;
@@ -585,8 +598,14 @@ impl Scheduler {
         writer: &mut StateWriter,
         command: StateCommand,
     ) -> Result<(), LeadershipLost> {
-        let saving = self.shared.storage.save(command.records());
-        writer.in_flight = Some((command, saving));
+        let time_ms = self.time_ms();
+        let events = {
+            let state = self.shared.state();
+            StateCommand::PutEvents(state.events.records_for(describe(&command, &state), time_ms))
+        };
+        let mut records = command.records();
+        records.append(&events.records());
+        writer.in_flight = Some(([command, events], self.shared.storage.save(records)));
         self.finish_write(writer).await
     }
 
@@ -597,9 +616,13 @@ impl Scheduler {
             return Err(LeadershipLost);
         }
         let saved = saving.await;
-        let (command, _) = writer.in_flight.take().expect("a write was in flight");
+        let (commands, _) = writer.in_flight.take().expect("a write was in flight");
         match saved {
-            Ok(()) => self.apply(command),
+            Ok(()) => {
+                for command in commands {
+                    self.apply(command);
+                }
+            }
             // Memory and storage may differ now.
             Err(LeadershipLost) => self.close(),
         }

@@ -23,6 +23,7 @@ use prost::Message;
 use crate::cluster::{ClusterView, Locations, StoreCondition, relative_capacity};
 use crate::config::{ConfigOverrides, ScheduleConfig};
 use crate::error::SchedulerOpenError;
+use crate::event::EventLog;
 use crate::flaw::SchedulerFlaws;
 use crate::gc::{GcBarrier, SafePoints};
 use crate::keyspace::Keyspaces;
@@ -32,6 +33,7 @@ use crate::members::{MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
 use crate::node_history::NodeHistory;
 use crate::operator_history::OperatorHistory;
+use crate::permit::{Permit, PermitPatch, Permits};
 use crate::range_journal::{JournalPatch, RangeJournal};
 use crate::region_labels::{LabelPatch, RegionLabels};
 use crate::regions::RegionMap;
@@ -61,6 +63,8 @@ pub struct State {
     cluster_meta: ClusterMeta,
     upgrade: Upgrade,
     pub(crate) nodes: NodeHistory,
+    pub(crate) permits: Permits,
+    pub(crate) events: EventLog,
     is_bootstrapped: bool,
     window_end_ms: u64,
     ids_end: u64,
@@ -95,6 +99,8 @@ impl State {
             cluster_meta,
             upgrade: Upgrade::new(VersionRecord::NEW),
             nodes: NodeHistory::default(),
+            permits: Permits::default(),
+            events: EventLog::default(),
             is_bootstrapped: false,
             window_end_ms: 0,
             ids_end: 0,
@@ -350,7 +356,9 @@ impl State {
             let tally = regions.store_regions(view.store.id);
             let node = ClusterNode::Store(view.store.id);
             let report_age = self.upgrade.report_age(view.store.id, now).unwrap_or_default();
+            let is_draining = self.permits.is_draining(node);
             StoreCondition {
+                is_draining,
                 state: view.store.state,
                 health: view.health(started, now, &config),
                 is_silent: report_age.min(view.silence(started, now)) >= STORE_SILENT,
@@ -365,9 +373,7 @@ impl State {
                     0 => config.arriving_max,
                     own => own as usize,
                 },
-                leader_weight: if self.upgrade.is_draining(view.store.id, now)
-                    || self.nodes.is_stopping(node, now)
-                {
+                leader_weight: if is_draining || self.nodes.is_stopping(node, now) {
                     0
                 } else {
                     view.settings.leader_weight
@@ -439,6 +445,12 @@ impl State {
                     self.operator_history.put(outcome);
                 }
             }
+            StateCommand::PatchPermits(patch) => self.permits.apply(patch),
+            StateCommand::PutEvents(events) => {
+                for event in events {
+                    self.events.put(event);
+                }
+            }
             StateCommand::RemoveMetaStorage(_) => {}
             StateCommand::AdvanceSafePoint(safe_point) => self.safe_points.advance_to(safe_point),
             StateCommand::SetExternalTimestamp(ts) => self.external_ts = ts,
@@ -490,6 +502,8 @@ const KEYSPACE: &[u8] = b"s/keyspace/";
 const AUTH: &[u8] = b"s/auth";
 const AUTH_VERSION: &[u8] = b"s/auth-version";
 const OUTCOME: &[u8] = b"s/outcome/";
+const PERMIT: &[u8] = b"s/permit/";
+const EVENT: &[u8] = b"s/event/";
 const REVISION: &[u8] = b"s/revision";
 const META_ENTRY: &[u8] = b"s/pair/";
 const REGION: &[u8] = b"s/region/";
@@ -554,6 +568,26 @@ pub fn load_members(snapshot: &dyn EngineSnapshot) -> Result<Members, SchedulerO
         Ok(())
     })?;
     Ok(members)
+}
+
+/// Loads the stores from a snapshot, likewise.
+pub fn load_stores(snapshot: &dyn EngineSnapshot) -> Result<Vec<Store>, SchedulerOpenError> {
+    let mut stores = Vec::new();
+    for_each_record(snapshot, STORE, |_, body| {
+        stores.push(wire::decode_store(body).map_err(to_text)?);
+        Ok(())
+    })?;
+    Ok(stores)
+}
+
+/// Loads the events from a snapshot, likewise.
+pub fn load_events(snapshot: &dyn EngineSnapshot) -> Result<EventLog, SchedulerOpenError> {
+    let mut events = EventLog::default();
+    for_each_record(snapshot, EVENT, |_, body| {
+        events.put(wire::decode_event(body).map_err(to_text)?);
+        Ok(())
+    })?;
+    Ok(events)
 }
 
 /// Loads the end of the timestamp window in Unix milliseconds; 0 if there is none.
@@ -628,11 +662,7 @@ pub(crate) fn load_without_regions(
     })?;
     state.members = load_members(snapshot)?;
     state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
-    for_each_record(snapshot, STORE, |_, body| {
-        let store = wire::decode_store(body).map_err(to_text)?;
-        state.stores.insert(store.id, StoreView::new(store));
-        Ok(())
-    })?;
+    state.stores.extend(load_stores(snapshot)?.into_iter().map(|it| (it.id, StoreView::new(it))));
     for_each_record(snapshot, LOG, |key, body| {
         let id = StoreId::new(number(key)?).ok_or("a store has no id")?;
         state.logs.insert(id, wire::decode_log(body).map_err(to_text)?);
@@ -659,6 +689,8 @@ pub(crate) fn load_without_regions(
         state.operator_history.put(wire::decode_outcome(body).map_err(to_text)?);
         Ok(())
     })?;
+    state.permits.apply(load_permits(snapshot)?);
+    state.events = load_events(snapshot)?;
     // After the stores, whose locations it determines.
     state.put_config(load_config(snapshot)?.unwrap_or_default());
     // Only checked for damage.
@@ -679,6 +711,24 @@ pub(crate) fn load_regions(snapshot: &dyn EngineSnapshot) -> Result<RegionMap, S
     })?;
     regions.on_loaded(on_disk);
     Ok(regions)
+}
+
+fn load_permits(snapshot: &dyn EngineSnapshot) -> Result<PermitPatch, SchedulerOpenError> {
+    let mut patch = PermitPatch::new();
+    for_each_record(snapshot, PERMIT, |key, body| {
+        let (is_member, id) = key.split_first().ok_or("its key is too short")?;
+        let id = StoreId::new(number(id)?).ok_or("a node has no id")?;
+        let node = if *is_member == 0 { ClusterNode::Store(id) } else { ClusterNode::Member(id) };
+        let (&[granted, expires, started, requester, shared], []) = body.as_chunks() else {
+            return Err("it has a wrong length".into());
+        };
+        let [granted_ms, expires_ms, started_ms, requester] =
+            [granted, expires, started, requester].map(u64::from_be_bytes);
+        let is_shared = shared != [0; 8];
+        patch.insert(node, Ok(Permit { granted_ms, expires_ms, started_ms, requester, is_shared }));
+        Ok(())
+    })?;
+    Ok(patch)
 }
 
 fn load_range_changes(snapshot: &dyn EngineSnapshot) -> Result<JournalPatch, SchedulerOpenError> {

@@ -1,4 +1,4 @@
-//! State of a rolling upgrade: the cluster version, the binaries of the nodes, drained stores.
+//! State of a rolling upgrade: the cluster version and the binaries of the nodes.
 //!
 //! Only the [`VersionRecord`] is saved. Reports are valid for seconds, and only in the term in
 //! which they arrive: under an older leader a node may have gone back to the old binary unnoticed.
@@ -13,6 +13,7 @@ pub use kiva_api::placement::{
 use kiva_base::{ClusterVersion, Moment, StoreId};
 
 use crate::limits::VERSION_REPORT_TTL;
+use crate::permit::Permits;
 
 /// Saved part of an upgrade.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,14 +37,12 @@ pub struct Upgrade {
     reports: BTreeMap<ClusterNode, (VersionReport, Moment)>,
     /// Time of the automatic finish, once all nodes have reported the new binary.
     finish_at: Option<Moment>,
-    /// Ends of the drains.
-    drains: BTreeMap<StoreId, Moment>,
 }
 
 impl Upgrade {
     /// Creates the state at the start of a term.
     pub fn new(record: VersionRecord) -> Self {
-        Self { record, reports: BTreeMap::new(), finish_at: None, drains: BTreeMap::new() }
+        Self { record, reports: BTreeMap::new(), finish_at: None }
     }
 
     /// Returns the saved part.
@@ -88,30 +87,18 @@ impl Upgrade {
         !self.record.is_held && *self.finish_at.get_or_insert(now + delay) <= now
     }
 
-    /// Drains a store until `end`, or ends its drain.
-    pub fn set_drain(&mut self, store: StoreId, end: Option<Moment>) {
-        match end {
-            Some(end) => self.drains.insert(store, end),
-            None => self.drains.remove(&store),
-        };
-    }
-
-    /// Returns true if the store should lead no region.
-    pub fn is_draining(&self, store: StoreId, now: Moment) -> bool {
-        self.drains.get(&store).is_some_and(|end| now < *end)
-    }
-
     /// Describes the upgrade of a cluster with these nodes and their addresses.
     pub fn status(
         &self,
         nodes: impl Iterator<Item = (ClusterNode, String)>,
+        permits: &Permits,
         now: Moment,
     ) -> UpgradeStatus {
         let describe = |(node, address)| NodeVersion {
             node,
             address,
             report: self.report(node, now),
-            is_draining: matches!(node, ClusterNode::Store(id) if self.is_draining(id, now)),
+            is_draining: permits.is_draining(node),
         };
         UpgradeStatus {
             cluster_version: self.record.version,

@@ -5,6 +5,7 @@
 //! valid. Encoding cannot fail.
 
 mod config;
+mod event;
 mod node_report;
 mod placement;
 mod rule_groups;
@@ -31,6 +32,7 @@ use crate::state::ClusterMeta;
 use crate::store::{Store, StoreState, StoreStats, StoreView};
 
 pub use config::*;
+pub use event::{decode_event, encode_event};
 pub use kiva_api::wire::{
     WireError, encode_epoch as epoch_to_wire, encode_peer as peer_to_wire,
     encode_region as region_to_wire,

@@ -230,3 +230,6 @@ pub const WEBSOCKET_MESSAGE_SIZE_MAX: usize = 128 << 10;
 
 /// Size of the frames in which a message is sent on a WebSocket.
 pub const WEBSOCKET_FRAME_SIZE: usize = 16 << 10;
+
+/// Size of the latest lines of the log that a debug bundle gets, in bytes: some thousands.
+pub(crate) const RECENT_LOG_BYTES: usize = 512 * 1024;

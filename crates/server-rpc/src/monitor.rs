@@ -6,6 +6,7 @@
 //! | `/readyz`, `/ready` | 200 while the server should get requests |
 //! | `/metrics` | Prometheus's text format |
 //! | `/log-level` | the filter of the log, to read and to change ([`log_level`]) |
+//! | `/kiva/v1/debug` | the files of the server in a debug bundle, by name |
 //!
 //! A server has its [`Monitor`] from its first moment, and each part adds its checks and metrics
 //! when it has started. So the paths answer while a server waits for others.
@@ -14,17 +15,19 @@ pub mod log_level;
 mod ports;
 mod probe;
 pub mod process;
+pub mod recent_log;
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::FutureExt;
@@ -42,6 +45,10 @@ pub use probe::Probe;
 /// Result of a check; the error says in a few words why it fails.
 pub type CheckResult = Result<(), String>;
 
+/// Path of the files for a debug bundle.
+pub const DEBUG_PATH: &str = "/kiva/v1/debug";
+
+type DebugSource = Arc<dyn Fn() -> String + Send + Sync>;
 type MetricsSource = Arc<dyn Fn(&mut MetricsText) + Send + Sync>;
 
 /// Checks and sources of metrics of one server. Clones share them.
@@ -63,6 +70,7 @@ pub struct Monitor {
 struct MonitorParts {
     checks: Vec<ProbeCheck>,
     sources: Vec<MetricsSource>,
+    debug_files: Vec<(&'static str, DebugSource)>,
 }
 
 impl Monitor {
@@ -109,6 +117,15 @@ impl Monitor {
     /// Adds metrics. `write` is called for each scrape, on a thread that may wait for a lock.
     pub fn add_metrics(&self, write: impl Fn(&mut MetricsText) + Send + Sync + 'static) {
         self.parts().sources.push(Arc::new(write));
+    }
+
+    /// Adds a file to debug bundles. It must have no keys, values or secrets.
+    pub fn add_debug_file(
+        &self,
+        name: &'static str,
+        write: impl Fn() -> String + Send + Sync + 'static,
+    ) {
+        self.parts().debug_files.push((name, Arc::new(write)));
     }
 
     /// Adds the connections and the certificates of a port. Ports of one kind are summed up.
@@ -163,6 +180,11 @@ impl Monitor {
         probe::routes().route("/metrics", get(scrape)).with_state(self.clone())
     }
 
+    /// Returns the route of [`DEBUG_PATH`], for a port that checks the rights of administrators.
+    pub fn debug_routes(&self) -> Router {
+        Router::new().route(DEBUG_PATH, get(debug_files)).with_state(self.clone())
+    }
+
     fn metrics(&self) -> String {
         let sources = self.parts().sources.clone();
         let mut text = MetricsText::default();
@@ -194,6 +216,23 @@ async fn scrape(State(monitor): State<Monitor>, headers: HeaderMap) -> Response 
         let body = encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish());
         let body = body.expect("a vector takes any bytes");
         ([format, (CONTENT_ENCODING, "gzip")], body).into_response()
+    })
+    .await
+}
+
+/// Answers with all that the server knows by itself, so that it needs no majority.
+async fn debug_files(State(monitor): State<Monitor>) -> Json<BTreeMap<&'static str, String>> {
+    let probes = probe::report(monitor.clone()).await;
+    let turn = monitor.scraping.clone().lock_owned().await;
+    blocking(move || {
+        let _turn = turn;
+        let added = monitor.parts().debug_files.clone();
+        let own = [
+            ("readyz.txt", probes),
+            ("metrics.txt", monitor.metrics()),
+            ("log.txt", recent_log::text()),
+        ];
+        Json(added.into_iter().map(|(name, write)| (name, write())).chain(own).collect())
     })
     .await
 }

@@ -23,7 +23,7 @@ use crate::limits::STORE_PROBE_TIMEOUT;
 /// Whatever visits all regions runs on a thread of its own, so that it delays no timestamp.
 #[derive(Clone)]
 pub(crate) struct StatusSource {
-    leader: LeaderView,
+    pub(crate) leader: LeaderView,
     dialer: Dialer,
     histories: Arc<Mutex<(ActivityHistory, HeatHistory)>>,
 }

@@ -38,6 +38,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, delete, get};
 use axum::{Json, Router};
+use kiva_control::status::event_summary;
 use kiva_scheduler::{Error, Member, RequestError};
 use kiva_server_rpc::http::not_found;
 use kiva_server_rpc::limits::RESOLVED_TS_INTERVAL;
@@ -82,6 +83,7 @@ pub fn routes(service: SchedulerService) -> Router {
     Router::new()
         .route("/health", get(boxed(health)))
         .route(kiva_status::page::JSON_PATH, get(boxed(status_document)))
+        .route(kiva_status::page::EVENTS_PATH, get(boxed(events)))
         .merge(auth::routes())
         .nest("/pd/api/v1", known)
         .nest("/pd/api/v2", keyspaces::routes())
@@ -154,6 +156,11 @@ async fn health() -> Json<Value> {
 
 async fn status_document(State(service): State<SchedulerService>) -> Json<StatusDocument> {
     Json(service.status.document(service.is_restoring().await).await)
+}
+
+async fn events(State(service): State<SchedulerService>) -> Json<Value> {
+    let events = service.scheduler().events(usize::MAX).into_iter().map(event_summary);
+    Json(json!({ "is_current": true, "events": Vec::from_iter(events) }))
 }
 
 async fn members_health(State(service): State<SchedulerService>) -> Json<Value> {

@@ -7,6 +7,7 @@ pub mod config;
 pub mod http;
 mod leader_proxy;
 pub mod limits;
+mod runtime_pool;
 pub mod scheduler;
 pub mod service;
 mod tidb_txns;

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod background;
+mod debug_files;
 mod gc;
 mod grpc;
 mod member_port;

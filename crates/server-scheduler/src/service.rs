@@ -4,6 +4,7 @@ mod activity;
 pub mod cluster;
 pub(crate) mod discovery;
 pub mod keyspace;
+mod permits;
 pub mod scheduler;
 pub(crate) mod tinykv;
 mod upgrade;

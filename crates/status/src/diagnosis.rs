@@ -11,7 +11,7 @@ use crate::facts::{ClusterFacts, MachineFacts, RegionFacts, boundary_text};
 use crate::heat::HeatHistory;
 use crate::limits::ROWS_MAX;
 use crate::units::plural;
-use crate::{bottleneck, messages, replication};
+use crate::{bottleneck, links, messages, replication};
 
 /// Judges a cluster.
 pub fn diagnose(
@@ -21,6 +21,7 @@ pub fn diagnose(
 ) -> StatusDocument {
     activity.clear_outdated_load(facts.time_ms, &mut facts.regions);
     let (regions, tolerance) = replication::assess(&mut facts);
+    let links = links::matrices(&facts);
     let ClusterFacts { time_ms, mut stores, mut operators, mut finished_operators, .. } = facts;
     let mut load = LoadPoint { time_ms, ..LoadPoint::default() };
     for store in stores.iter_mut().filter(|store| store.is_live()) {
@@ -43,6 +44,8 @@ pub fn diagnose(
         stages: activity.stages(time_ms),
         members: facts.members,
         stores,
+        links,
+        events: facts.events,
         regions,
         hot_regions: hottest(&facts.regions),
         heat: heat.map(time_ms, &facts.regions),

@@ -32,6 +32,10 @@ pub struct StatusDocument {
     pub members: Vec<MemberSummary>,
     /// Stores, without tombstones.
     pub stores: Vec<StoreSummary>,
+    /// Links between the members, and between the stores.
+    pub links: Vec<LinkMatrix>,
+    /// Latest events, the last first.
+    pub events: Vec<EventSummary>,
     /// Numbers of regions.
     pub regions: RegionTotals,
     /// Regions with the highest load.
@@ -65,6 +69,16 @@ impl StatusDocument {
     pub fn nodes(&self) -> impl Iterator<Item = (String, &NodeStanding)> {
         let members = self.members.iter().map(|it| (format!("member {}", it.name), &it.standing));
         members.chain(self.stores.iter().map(|it| (format!("store {}", it.id), &it.standing)))
+    }
+
+    /// Removes the keys of users: the bounds of busy ranges.
+    pub fn remove_keys(&mut self) {
+        let regions = self.hot_regions.iter_mut().flat_map(|it| [&mut it.start, &mut it.end]);
+        for key in regions.chain(self.heat.rows.iter_mut().map(|it| &mut it.start)) {
+            if !key.is_empty() {
+                *key = "?".into();
+            }
+        }
     }
 
     /// Decodes a document. The decoder is large, and a crate that calls `serde_json` itself
@@ -194,6 +208,8 @@ pub struct StageShare {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberSummary {
+    /// Id.
+    pub id: u64,
     /// Name.
     pub name: String,
     /// Address for clients.
@@ -224,8 +240,64 @@ pub struct NodeStanding {
     pub is_full: bool,
     /// True if writes go on without it; `None` if that is not known.
     pub can_stop: Option<bool>,
-    /// Reason why it cannot stop now, although its groups have enough voters for that.
+    /// Reason why it cannot stop now, although its groups are meant to have enough voters for that.
     pub stop_obstacle: Option<String>,
+    /// Seconds until its permit to stop expires, if it has one.
+    pub permit_expires_in_s: Option<u64>,
+}
+
+impl NodeStanding {
+    /// Returns true if it has a permit to stop, and so counts as stopped.
+    pub fn has_permit(&self) -> bool {
+        self.permit_expires_in_s.is_some()
+    }
+}
+
+/// Links between some nodes of one kind.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkMatrix {
+    /// Names of the nodes. Those with failing links are left out last.
+    pub nodes: Vec<String>,
+    /// For each node, the results of its probes of each.
+    pub rows: Vec<Vec<LinkState>>,
+    /// Number of further nodes.
+    pub omitted: usize,
+}
+
+/// Result of the probes of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkState {
+    /// The last probe was answered.
+    Up,
+    /// It was not, so no majority relies on the link.
+    Unconfirmed,
+    /// Neither end has had an answer for seconds.
+    Broken,
+    /// The nodes share no region.
+    Unused,
+    /// One of them does not report, or does not probe yet.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Something that has happened in the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventSummary {
+    /// Sequence number.
+    pub number: u64,
+    /// Time in Unix milliseconds.
+    pub time_ms: u64,
+    /// Stable name for scripts, such as `node_lost`.
+    pub kind: String,
+    /// Node, setting or other thing that it concerns, such as `store 3`.
+    pub subject: String,
+    /// Description, which continues the subject.
+    pub text: String,
+    /// Number of equal events in a row, of which the time is that of the first.
+    pub count: u64,
 }
 
 /// State of a scheduler member.

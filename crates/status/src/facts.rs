@@ -1,9 +1,12 @@
 //! Knowledge of the leading scheduler, as input of the diagnosis.
 
+use std::collections::BTreeSet;
+
 use kiva_base::{EncodedKey, KeyRange, RegionLoad};
 
 use crate::document::{
-    BackupStatus, BarrierSummary, GcSummary, MemberSummary, OperatorSummary, StoreSummary,
+    BackupStatus, BarrierSummary, EventSummary, GcSummary, MemberSummary, NodeStanding,
+    OperatorSummary, StoreSummary,
 };
 use crate::limits::KEY_SIZE_MAX;
 
@@ -22,6 +25,12 @@ pub struct ClusterFacts {
     pub unreachable_stores: Vec<u64>,
     /// Clocks and disks of the members and stores that report.
     pub machines: Vec<MachineFacts>,
+    /// Nodes that probe their links, and report.
+    pub probing_nodes: BTreeSet<(NodeKind, u64)>,
+    /// Links whose latest probe had no answer.
+    pub failing_links: Vec<LinkFacts>,
+    /// Latest events, the last first.
+    pub events: Vec<EventSummary>,
     /// Labels of the failure domains, the outermost first.
     pub location_labels: Vec<String>,
     /// All regions in key order.
@@ -42,6 +51,45 @@ pub struct ClusterFacts {
     pub is_restoring: bool,
     /// True while the cluster version is below that of the leader's binary.
     pub is_upgrading: bool,
+}
+
+impl ClusterFacts {
+    /// Returns the name of a node in messages.
+    pub(crate) fn name(&self, kind: NodeKind, node: u64) -> String {
+        match (kind, self.members.get(node as usize)) {
+            (NodeKind::Member, Some(member)) => format!("member {}", member.name),
+            _ => format!("store {node}"),
+        }
+    }
+
+    pub(crate) fn standing(&self, kind: NodeKind, node: u64) -> Option<&NodeStanding> {
+        match kind {
+            NodeKind::Member => self.members.get(node as usize).map(|it| &it.standing),
+            NodeKind::Store => self.stores.iter().find(|it| it.id == node).map(|it| &it.standing),
+        }
+    }
+}
+
+/// Kind of a node, which tells what its number is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum NodeKind {
+    /// Member, by its position in [`ClusterFacts::members`].
+    Member,
+    /// Store, by its id.
+    Store,
+}
+
+/// Link on which a node has missed a probe.
+#[derive(Clone, Copy, Debug)]
+pub struct LinkFacts {
+    /// Kind of both nodes.
+    pub kind: NodeKind,
+    /// Node that probes.
+    pub from: u64,
+    /// Node that has not answered.
+    pub to: u64,
+    /// True if that has lasted for seconds.
+    pub is_broken: bool,
 }
 
 /// Clock and disk of a member or a store.
@@ -77,10 +125,14 @@ pub struct RegionFacts {
     pub leader_store: Option<u64>,
     /// Peers that vote.
     pub voters: Vec<VoterFacts>,
-    /// Stores of the voter that leaves and of the one that arrives, during joint consensus.
+    /// Learner that may be in a joint configuration by now, because the leader was told so.
+    pub promoted: Option<VoterFacts>,
+    /// Stores of the voter that leaves and of the one that arrives, from then on.
     pub swapped_stores: Option<[u64; 2]>,
     /// Number of voters that the placement rules ask for.
     pub voters_wanted: usize,
+    /// True if it has fewer, and a store could take another.
+    pub awaits_voter: bool,
     /// Approximate size in bytes.
     pub size_bytes: u64,
     /// Load per second.
@@ -94,7 +146,7 @@ pub struct VoterFacts {
     pub store: u64,
     /// False if it does not respond to the leader, has lost its log, or its disk hangs.
     pub is_working: bool,
-    /// True if it lags, needs a snapshot or a repair, or its store is drained or restarts.
+    /// True if it lags, needs a snapshot or a repair, or its store restarts.
     pub is_behind: bool,
     /// True if its store reports that it knows no leader. That is newer than the region's report,
     /// which only a leader can renew.

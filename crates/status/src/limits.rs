@@ -33,6 +33,12 @@ pub const ROWS_MAX: usize = 10;
 /// Fewest voters of a group that keeps its majority without one of them.
 pub const VOTERS_MIN: usize = 3;
 
+/// Causes that a refusal to stop names.
+pub const OBSTACLES_NAMED_MAX: usize = 5;
+
+/// Nodes in a matrix of links. More would not fit on a screen.
+pub const MATRIX_NODES_MAX: usize = 16;
+
 /// Share of a disk below which its free space is a warning, in percent. Writes stop at about 5.
 pub const DISK_LOW_PERCENT: u64 = 10;
 

@@ -1,12 +1,13 @@
 //! Problems of a cluster, each with what to do about it.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::activity::StoreActivity;
 use crate::document::Severity::{self, Error, Notice, Warning};
 use crate::document::{
-    FaultTolerance, GcHolder, GcSummary, MemberState, MemberSummary, NodeStanding, RegionTotals,
-    StatusDocument, StatusMessage, StoreLiveness, StoreSummary,
+    FaultTolerance, GcHolder, GcSummary, LinkState, MemberState, MemberSummary, NodeStanding,
+    RegionTotals, StatusDocument, StatusMessage, StoreLiveness, StoreSummary,
 };
 use crate::facts::MachineFacts;
 use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
@@ -32,6 +33,8 @@ pub(crate) fn collect(
         }
     }
     list.check_regions(status);
+    list.check_addresses(status, machines);
+    list.check_links(status);
     list.check_domains(tolerance);
     for rule in unsatisfiable_rules.iter().filter(|_| status.regions.count > 0) {
         let advice = "Add stores that fit, or change that.";
@@ -141,6 +144,36 @@ impl MessageList {
         }
     }
 
+    /// Names the stores that run with one advertised address. Others reach only one of them.
+    fn check_addresses(&mut self, status: &StatusDocument, machines: &[MachineFacts]) {
+        let reporting = BTreeSet::from_iter(machines.iter().map(|it| it.node.as_str()));
+        let mut owners = BTreeMap::new();
+        for StoreSummary { id, address, .. } in status.stores.iter().filter(|it| it.is_live()) {
+            if reporting.contains(format!("store {id}").as_str())
+                && let Some(other) = owners.insert(address, id)
+            {
+                let text = format!("Stores {other} and {id} both run with the address {address}.");
+                let advice = "Correct the `advertise-addr` of one, and restart it.";
+                self.add(Error, "address_shared", text, advice);
+            }
+        }
+    }
+
+    fn check_links(&mut self, status: &StatusDocument) {
+        for matrix in &status.links {
+            let mut broken = matrix.nodes.iter().zip(&matrix.rows).flat_map(|(from, row)| {
+                let ends = matrix.nodes.iter().zip(row).take_while(move |(to, _)| *to != from);
+                ends.filter(|(_, it)| **it == LinkState::Broken).map(move |(to, _)| (to, from))
+            });
+            let Some((one, other)) = broken.next() else { continue };
+            let more = if broken.next().is_some() { ", like others" } else { "" };
+            let text = format!("The link between {one} and {other} is broken{more}.");
+            let advice = "An election may need it. Check firewalls, routes and their advertised \
+                          addresses.";
+            self.add(Warning, "link_broken", text, advice);
+        }
+    }
+
     /// Names the worst domain of the outermost level. It is only a notice, because two zones or a
     /// placement rule may be what the administrator wants.
     fn check_domains(&mut self, tolerance: &FaultTolerance) {
@@ -190,6 +223,11 @@ impl MessageList {
     fn check_member(&mut self, member: &MemberSummary) {
         let node = format!("Scheduler member {}", member.name);
         self.check_lag(&node, &member.standing);
+        if member.standing.has_permit() {
+            let advice =
+                format!("Restart it, or use `kiva ctl member drain {} --cancel`.", member.name);
+            self.add(Notice, "member_draining", format!("{node} is drained."), &advice);
+        }
         let free = bytes(member.available_bytes);
         let advice = "Free space on its disk, or enlarge the disk.";
         if member.standing.is_full {

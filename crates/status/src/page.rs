@@ -8,12 +8,14 @@ mod charts;
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::document::{StatusDocument, StatusMessage};
+use crate::document::{LinkMatrix, LinkState, StatusDocument, StatusMessage};
 use crate::tables::{self, StatusTable};
 use crate::units;
 
 /// Path of the document as JSON.
 pub const JSON_PATH: &str = "/kiva/v1/status";
+/// Path of all events as JSON.
+pub const EVENTS_PATH: &str = "/kiva/v1/events";
 /// Path of [`STYLE`].
 pub const STYLE_PATH: &str = "/dashboard/page.css";
 /// Path of [`SCRIPT`].
@@ -25,6 +27,11 @@ pub const SCRIPT: &str = include_str!("page/page.js");
 /// Content security policy that the page works with.
 pub const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Columns whose cells get a colour by their text.
+const STATE_COLUMNS: [&str; 3] = ["state", "can stop", "can be lost"];
+/// Columns whose cells may take several lines.
+const LONG_COLUMNS: [&str; 2] = ["labels", "event"];
 
 /// Returns the HTML of a document.
 pub fn render(status: &StatusDocument) -> String {
@@ -56,8 +63,12 @@ pub fn render(status: &StatusDocument) -> String {
                             ul { @for it in &status.messages { (message(it)) } }
                         }
                     }
-                    @if status.limited_by.is_some() { (cluster(status)) }
-                    (table(tables::members(status)))
+                    @if status.limited_by.is_some() {
+                        (cluster(status))
+                    } @else {
+                        (table(tables::members(status)))
+                        (table(tables::events(&status.events)))
+                    }
                     div.pair {
                         (table(tables::backups(status)))
                         (table(tables::gc_barriers(status)))
@@ -98,8 +109,11 @@ fn cluster(status: &StatusDocument) -> Markup {
                 p.lead { (tables::moving(status)) }
             }
         }
+        (table(tables::members(status)))
         (table(tables::stores(status)))
         (table(tables::failure_domains(status)))
+        div.pair { @for matrix in &status.links { (links(matrix)) } }
+        (table(tables::events(&status.events)))
         (table(tables::engines(status)))
         (table(tables::operators(status)))
         @if !status.heat.rows.is_empty() {
@@ -118,6 +132,41 @@ fn largest_stores(status: &StatusDocument) -> Markup {
     stores.sort_by_key(|(size, id)| (std::cmp::Reverse(*size), *id));
     let bar = |(size, id): &(u64, u64)| (format!("store {id}"), *size, units::bytes(*size));
     charts::bars(stores.iter().take(6).map(bar), stores.first().map_or(0, |it| it.0))
+}
+
+/// Renders links, with a row for the probes of each node.
+fn links(matrix: &LinkMatrix) -> Markup {
+    // Names are a kind, a space and the rest.
+    let names = Vec::from_iter(matrix.nodes.iter().filter_map(|it| it.split_once(' ')));
+    let kind = names.first().map_or("node", |(kind, _)| kind);
+    let title = format!("Links between {kind}s");
+    let cell = |state: &LinkState| match state {
+        LinkState::Unused => "·".into(),
+        LinkState::Unknown => "?".into(),
+        state => tables::name(state),
+    };
+    html! {
+        section {
+            h2 { (title) }
+            div.scroll id={ "links-" (kind) } tabindex="0" role="region" aria-label=(title) {
+                table {
+                    thead { tr {
+                        th scope="col" { "from \\ to" }
+                        @for (_, name) in &names { th scope="col" { (name) } }
+                    } }
+                    tbody {
+                        @for ((_, name), row) in names.iter().zip(&matrix.rows) {
+                            tr {
+                                th scope="row" { (name) }
+                                @for it in row.iter().map(cell) { td data-state=(it) { (it) } }
+                            }
+                        }
+                    }
+                }
+            }
+            @if matrix.omitted > 0 { p.hint { (units::plural(matrix.omitted, kind)) " not shown" } }
+        }
+    }
 }
 
 /// Renders a message, with what its advice has between backticks as code.
@@ -149,8 +198,9 @@ fn table(table: StatusTable) -> Markup {
                                 tr {
                                     th scope="row" { (row[0]) }
                                     @for (cell, name) in row.iter().zip(table.header).skip(1) {
-                                        @let state = (*name == "state").then_some(cell);
-                                        td data-state=[state] { (cell) }
+                                        @let state = STATE_COLUMNS.contains(name).then_some(cell);
+                                        @let wrap = LONG_COLUMNS.contains(name).then_some("wrap");
+                                        td class=[wrap] data-state=[state] { (cell) }
                                     }
                                 }
                             }

@@ -4,10 +4,10 @@ use std::fmt::Display;
 
 use crate::activity::StoreActivity;
 use crate::document::{
-    BackupStatus, BarrierSummary, FailureDomain, HotRegion, MemberSummary, NodeStanding,
-    OperatorSummary, StatusDocument, StoreSummary,
+    BackupStatus, BarrierSummary, EventSummary, FailureDomain, HotRegion, MemberSummary,
+    NodeStanding, OperatorSummary, StatusDocument, StoreSummary,
 };
-use crate::units::{bytes, count, micros, plural, seconds};
+use crate::units::{bytes, count, micros, plural, seconds, time};
 
 /// Cell of a value that no current report has.
 const UNKNOWN: &str = "?";
@@ -122,7 +122,13 @@ fn lag(standing: &NodeStanding) -> String {
 }
 
 fn can_stop(standing: &NodeStanding) -> String {
-    standing.can_stop.map_or(UNKNOWN, |it| if it { "yes" } else { "no" }).into()
+    match standing.can_stop {
+        None => UNKNOWN,
+        Some(false) => "no",
+        Some(true) if standing.has_permit() => "permitted",
+        Some(true) => "yes",
+    }
+    .into()
 }
 
 fn free_space(available: u64, is_known: bool) -> String {
@@ -291,5 +297,13 @@ pub fn gc_barriers(status: &StatusDocument) -> StatusTable {
     let header = &["name", "holds the last", "expires in"];
     table("GC barriers", header, &status.gc_barriers, |it: &BarrierSummary| {
         [it.name.clone(), seconds(it.age_s), it.expires_in_s.map_or("never".into(), seconds)]
+    })
+}
+
+/// Returns the table of these events.
+pub fn events(events: &[EventSummary]) -> StatusTable {
+    table("Events", &["time", "kind", "event"], events, |it: &EventSummary| {
+        let times = if it.count > 1 { format!(" ({} times)", it.count) } else { String::new() };
+        [time(it.time_ms), it.kind.clone(), format!("{} {}{times}", it.subject, it.text)]
     })
 }

@@ -27,7 +27,9 @@ fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
                 is_leaderless: false,
             })
             .collect(),
+        promoted: None,
         swapped_stores: None,
+        awaits_voter: false,
         voters_wanted: stores.len(),
         size_bytes: 1 << 20,
         load: RegionLoad::default(),
@@ -127,7 +129,10 @@ fn each_zone_and_host_is_judged_by_the_voters_that_are_there() {
     assert_eq!(status.messages[0].text, "The loss of zone=a would stop 1 region.");
     let zones = ["zone=a no 1 0", "zone=b yes 0 0", "zone=c yes 0 0"];
     assert_eq!(domain_rows(&it), [&zones[..], &["any one of 4 hosts yes 0 0"]].concat());
-    assert!(page::render(&status).contains("<th scope=\"row\">zone=a</th><td>no</td>"));
+    assert!(
+        page::render(&status)
+            .contains("<th scope=\"row\">zone=a</th><td data-state=\"no\">no</td>")
+    );
     let expected = serde_json::json!({
         "label": "zone", "name": "zone=a", "stores": [1, 4, 5],
         "can_be_lost": false, "regions_unavailable": 1, "regions_lost": 0,
@@ -558,9 +563,9 @@ fn only_a_lagging_node_can_stop() {
 }
 
 #[test]
-fn the_last_member_with_disk_space_cannot_stop() {
+fn a_full_disk_counts_only_if_most_are_full() {
     let mut it = three();
-    for (member, count) in [(0, 6), (1, 5), (2, 6)] {
+    for (member, count) in [(0, 4), (1, 5), (2, 6)] {
         it.facts.members[member].standing.is_full = true;
         assert_eq!(
             (can_stop(&it).len(), it.messages()),
@@ -596,4 +601,89 @@ fn a_silent_learner_keeps_no_member_from_stopping() {
     let state = MemberState::Disconnected;
     it.facts.members.push(MemberSummary { state, is_learner: true, ..MemberSummary::default() });
     assert_eq!(can_stop(&it).len(), 7);
+}
+
+fn obstacle(it: &Described, stores: &[u64], members: &[u64]) -> Option<String> {
+    let [stores, members] = [stores, members].map(|nodes| nodes.iter().copied().collect());
+    judge_stop(&it.facts, &stores, &members).obstacle
+}
+
+fn cut(it: &mut Described, kind: NodeKind, [one, other]: [u64; 2], is_broken: bool) {
+    it.facts.probing_nodes.extend((0..=5).map(|node| (kind, node)));
+    let link = |[from, to]: [u64; 2]| LinkFacts { kind, from, to, is_broken };
+    it.facts.failing_links.extend([[one, other], [other, one]].map(link));
+}
+
+#[test]
+fn the_node_between_two_that_do_not_reach_each_other_cannot_stop() {
+    let mut it = cluster(&["a", "b", "c"]);
+    cut(&mut it, NodeKind::Member, [0, 2], false);
+    assert!(it.messages().is_empty(), "one missed probe is no warning");
+    cut(&mut it, NodeKind::Store, [1, 3], true);
+    assert_eq!(can_stop(&it), ["member a", "member c", "store 1", "store 3"]);
+    let expected = "3 regions would have to wait for the link between store 1 and store 3";
+    assert_eq!(obstacle(&it, &[2], &[]).unwrap(), expected);
+    assert!(obstacle(&it, &[1], &[1]).unwrap().ends_with("member a and member c"));
+    let status = it.status();
+    assert_eq!(status.summary, "Degraded. It cannot lose a store or a scheduler member.");
+    assert_eq!(status.messages[0].text, "The link between store 1 and store 3 is broken.");
+    assert_eq!(status.links[1].rows[0], [LinkState::Unused, LinkState::Up, LinkState::Broken]);
+    assert_eq!(page::render(&status).matches("data-state=\"broken\"").count(), 2);
+}
+
+#[test]
+fn a_majority_of_five_needs_three_that_all_reach_each_other() {
+    let mut it = cluster(&[""; 5]);
+    it.facts.regions = vec![region(7, "", &[1, 2, 3, 4, 5])];
+    cut(&mut it, NodeKind::Store, [1, 2], true);
+    cut(&mut it, NodeKind::Store, [3, 4], true);
+    assert_eq!(can_stop(&it)[3..], ["store 1", "store 2", "store 3", "store 4"]);
+    assert_eq!(obstacle(&it, &[1, 3], &[]), None);
+    assert_eq!(it.status().fault_tolerance.unwrap().stores, 0);
+}
+
+#[test]
+fn two_voters_are_excused_only_if_no_third_can_come() {
+    let mut it = three();
+    it.facts.regions = vec![region(7, "", &[1, 2])];
+    let verdict = judge_stop(&it.facts, &[1].into(), &[].into());
+    assert_eq!((verdict.obstacle, verdict.pauses_regions), (None, true));
+    it.facts.regions[0].awaits_voter = true;
+    let expected = "1 region would have to wait for a further voter";
+    assert_eq!(obstacle(&it, &[1], &[]).unwrap(), expected);
+    assert_eq!(it.status().stores[0].standing.stop_obstacle.as_deref(), Some(expected));
+}
+
+#[test]
+fn two_members_wait_for_a_third_that_joins_and_otherwise_stop_in_turn() {
+    let mut it = cluster(&["a", "b", "c"]);
+    it.facts.members[2].is_learner = true;
+    assert_eq!(obstacle(&it, &[], &[0]).unwrap(), "writes would have to wait for a further voter");
+    it.facts.members.pop();
+    it.facts.members[0].standing.permit_expires_in_s = Some(9);
+    assert_eq!(obstacle(&it, &[], &[0]), None);
+    assert!(obstacle(&it, &[], &[1]).unwrap().ends_with("member a, which has a permit to stop"));
+}
+
+#[test]
+fn a_permit_counts_as_a_stop_also_with_a_voter_that_is_about_to_come() {
+    let mut it = cluster(&[""; 4]);
+    it.facts.stores[3].standing.permit_expires_in_s = Some(9);
+    assert_eq!(obstacle(&it, &[1], &[]), None);
+    assert_eq!(obstacle(&it, &[1, 2], &[]).unwrap(), "3 regions would have no majority");
+    let region = &mut it.facts.regions[0];
+    region.promoted = Some(VoterFacts { store: 4, ..region.voters[0] });
+    region.swapped_stores = Some([3, 4]);
+    assert!(obstacle(&it, &[1], &[]).unwrap().ends_with("store 4, which has a permit to stop"));
+}
+
+#[test]
+fn two_running_stores_with_one_address_are_an_error() {
+    let mut it = three();
+    it.facts.stores[2].address = "db1:20160".into();
+    let machine = |id| MachineFacts { node: format!("store {id}"), ..MachineFacts::default() };
+    it.facts.machines = vec![machine(1), machine(2)];
+    assert!(it.messages().is_empty(), "one of them may have left");
+    it.facts.machines.push(machine(3));
+    assert_eq!(it.messages(), ["address_shared"]);
 }

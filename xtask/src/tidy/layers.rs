@@ -78,7 +78,7 @@ const TABLE: &[Row] = &[
     row(
         "cli",
         "backup base auth bench client console dump net node server-rpc server-etcd server-store \
-         server-scheduler server status durable",
+         server-scheduler server status durable control",
     ),
     row(
         "testkit",

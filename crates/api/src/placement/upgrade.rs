@@ -55,7 +55,7 @@ pub struct NodeVersion {
     pub address: String,
     /// Recent report; `None` if the node is down, or its binary is too old to report.
     pub report: Option<VersionReport>,
-    /// True for a store whose leaders are moved away before a restart.
+    /// True for a node whose leaders are moved away before a restart.
     pub is_draining: bool,
 }
 

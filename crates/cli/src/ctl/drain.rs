@@ -1,150 +1,239 @@
-//! `kiva ctl store drain`: moves the leaders away from a store before its restart.
+//! `kiva ctl store drain`, `member drain` and `zone drain`: permits to stop.
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use kiva_base::StoreId;
-use kiva_client::SchedulerClient;
-use kiva_client::rpc::ClusterNode;
+use kiva_client::rpc::{ClusterNode, PermitAnswer, StopTarget};
+use kiva_client::{SchedulerClient, SchedulerError};
 use kiva_console::connection::{ConnectionArgs, parse_seconds};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, note, printable, thousands};
 use kiva_console::progress;
-use kiva_status::NodeStanding;
+use kiva_control::drain::{Drain, DrainError};
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::runtime::random_seed;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::region::parse_store;
 use super::status;
-use super::upgrade::POLL_INTERVAL;
 
-/// Flags of `kiva ctl store drain`.
+/// Flags of each drain.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Store id, or its advertised HOST:PORT [env: KIVA_STORE]
-    #[arg(value_parser = parse_name, required = std::env::var_os("KIVA_STORE").is_none())]
-    store: Option<StoreName>,
-    /// Time after which the drain ends, unless the store has started again by then
+    /// Time after which the permit expires, unless its holder has restarted and caught up by then
     #[arg(long = "for", value_name = "SECONDS", value_parser = parse_seconds)]
     #[arg(default_value = "600")]
     time: Duration,
-    /// End the drain now
+    /// Return the permit now
     #[arg(long)]
     cancel: bool,
 }
 
-/// Store by its id, or by its address for a hook that does not know the id.
-#[derive(Debug, Clone)]
-enum StoreName {
-    Id(StoreId),
-    Address(String),
+/// Flags of `kiva ctl store drain`.
+#[derive(Debug, Args)]
+pub(crate) struct StoreDrainArgs {
+    /// Store id, or its advertised HOST:PORT [env: KIVA_STORE]
+    #[arg(value_parser = parse_name, required = std::env::var_os("KIVA_STORE").is_none())]
+    store: Option<StopTarget>,
+    #[command(flatten)]
+    drain: DrainArgs,
 }
 
-fn parse_name(text: &str) -> Result<StoreName, String> {
+/// Subcommands of `kiva ctl zone`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ZoneCommand {
+    /// Get permits to stop all stores and members of a zone, and wait until they lead nothing
+    Drain {
+        /// Value of the stores' label `zone`, and of the members' --zone
+        zone: String,
+        #[command(flatten)]
+        drain: DrainArgs,
+    },
+}
+
+/// Parses the id of a store, or its address for a hook that does not know the id.
+fn parse_name(text: &str) -> Result<StopTarget, String> {
     if text.contains(':') {
-        Ok(StoreName::Address(text.into()))
+        Ok(StopTarget::StoreAt(text.into()))
     } else {
-        parse_store(text).map(StoreName::Id)
+        parse_store(text).map(|id| StopTarget::Nodes(vec![ClusterNode::Store(id)]))
     }
 }
 
-/// Runs the command. Gives up when no leader has left for the timeout.
-pub(super) async fn run(
-    args: &DrainArgs,
+/// Runs `kiva ctl store drain`.
+pub(super) async fn run_store(
+    args: &StoreDrainArgs,
     scheduler: &SchedulerClient,
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let DrainArgs { time, cancel, .. } = *args;
     let of_variable = || parse_name(&std::env::var("KIVA_STORE").unwrap_or_default());
-    let name = args.store.clone().map_or_else(of_variable, Ok);
-    let store = match &name.map_err(|error| CliError::usage(format!("KIVA_STORE: {error}")))? {
-        StoreName::Id(id) => *id,
-        StoreName::Address(address) => {
-            let stores = scheduler.stores().await?.into_iter().filter(|it| it.address == *address);
-            // A replaced store has the address of its successor.
-            stores.map(|store| store.id).max().ok_or_else(|| {
-                CliError::refused(format!("no store has the address {address:?}"))
-                    .with_hint("`kiva ctl store list` shows the addresses")
-            })?
-        }
-    };
-    if cancel {
-        scheduler.drain_store(store, Duration::ZERO).await?;
+    let target = args.store.clone().map_or_else(of_variable, Ok);
+    let target = target.map_err(|error| CliError::usage(format!("KIVA_STORE: {error}")))?;
+    run(target, &args.drain, scheduler, connection, out).await
+}
+
+/// Runs `kiva ctl zone`.
+pub(super) async fn run_zone(
+    ZoneCommand::Drain { zone, drain }: ZoneCommand,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let scheduler = connection.connect(connection.options()).await?.scheduler();
+    run(StopTarget::Zone(zone), &drain, &scheduler, connection, out).await
+}
+
+/// Drains a target, or ends that.
+pub(super) async fn run(
+    target: StopTarget,
+    &DrainArgs { time, cancel }: &DrainArgs,
+    scheduler: &SchedulerClient,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let answer = if cancel {
+        ask(target.clone(), Duration::ZERO, 0, scheduler, connection).await?
     } else {
-        // Before as well, because two drained stores would wait for each other.
-        wait_until_dispensable(store, scheduler, connection).await?;
-        scheduler.drain_store(store, time).await?;
-        wait_for_no_leaders(store, time, scheduler, connection.timeout).await?;
-        if wait_until_dispensable(store, scheduler, connection).await?.can_stop == Some(false) {
-            note("warning: regions with fewer than three voters pause while this store is away");
-        }
+        let drain = Drain { target: target.clone(), time, timeout: connection.timeout };
+        wait(&drain, scheduler, connection).await?
+    };
+    for warning in &answer.warnings {
+        note(&printable(&format!("warning: {warning}")));
     }
-    out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || {
-        if cancel {
-            format!("store {store} may lead regions again")
-        } else {
-            format!("store {store} leads no region: restart it within {time:?}")
+    let node = |it: &ClusterNode| json!({ "kind": it.kind(), "id": it.id().get() });
+    let nodes = Vec::from_iter(answer.nodes.iter().map(node));
+    let object = match &answer.nodes[..] {
+        [only] if !matches!(target, StopTarget::Zone(_)) => {
+            json!({ "id": only.id().get(), "is_draining": !cancel, "nodes": nodes })
         }
+        _ => json!({ "is_draining": !cancel, "nodes": nodes }),
+    };
+    let name = name(&target, &answer);
+    let is_member = matches!(target, StopTarget::MemberNamed(_));
+    out.answer(&object, || match (cancel, is_member) {
+        (true, false) => format!("{name} may lead regions again"),
+        (true, true) => format!("{name} may lead again"),
+        (false, false) => format!("{name} leads no region: restart it within {time:?}"),
+        (false, true) => format!("{name} may stop: restart it within {time:?}"),
     })?;
     Ok(ExitStatus::Done)
 }
 
-/// Waits until the other voters of the store's regions can do without it, if they ever can.
-async fn wait_until_dispensable(
-    store: StoreId,
+/// Waits until the target of a drain may stop.
+async fn wait(
+    drain: &Drain,
     scheduler: &SchedulerClient,
     connection: &ConnectionArgs,
-) -> Result<NodeStanding, CliError> {
-    let give_up = Instant::now() + connection.timeout;
-    loop {
-        let stores = status::of_leader(connection, scheduler).await?.unwrap_or_default().stores;
-        let own = stores.into_iter().find(|it| it.id == store.get());
-        let standing = own.unwrap_or_default().standing;
-        let Some(obstacle) = &standing.stop_obstacle else { return Ok(standing) };
-        if Instant::now() >= give_up {
-            let message = format!("store {store} cannot stop: {obstacle}");
-            return Err(CliError::refused(message)
-                .with_hint("see `kiva ctl status`, and repeat the command"));
-        }
-        sleep(POLL_INTERVAL).await;
+) -> Result<PermitAnswer, CliError> {
+    let mut bar = None;
+    let show = |left| {
+        let (bar, all) =
+            bar.get_or_insert_with(|| (progress::over_count(left, "moving leaders"), left));
+        bar.set_position(*all - left);
+    };
+    let requester = random_seed();
+    let ask = |target, time| ask(target, time, requester, scheduler, connection);
+    let drained = drain.run(&SystemClock, ask, show).await;
+    if let Some((bar, _)) = bar {
+        bar.finish_and_clear();
+    }
+    let answer = match drained {
+        Ok(answer) => return Ok(answer),
+        Err(DrainError::Call(error)) => return Err(error),
+        Err(DrainError::GaveUp(answer)) => answer,
+    };
+    let name = name(&drain.target, &answer);
+    Err(match answer.obstacle {
+        Some(obstacle) => CliError::refused(printable(&format!("{name} cannot stop: {obstacle}")))
+            .with_hint("see `kiva ctl status`, and repeat the command"),
+        None => CliError::refused(format!("{name} keeps {} leaders", thousands(answer.leaders)))
+            .with_hint(
+                "a leader needs another healthy voter to move to, and the task `leaders` must not \
+                 be paused: see `kiva ctl region why`",
+            ),
+    })
+}
+
+fn name(target: &StopTarget, answer: &PermitAnswer) -> String {
+    match target {
+        StopTarget::StoreAt(_) => StopTarget::Nodes(answer.nodes.clone()).to_string(),
+        target => printable(&target.to_string()),
     }
 }
 
-async fn wait_for_no_leaders(
+/// Returns true for the refusal of a scheduler up to release 0.5.
+pub(super) fn lacks_permits(error: &SchedulerError) -> bool {
+    matches!(error, SchedulerError::Refused(reason) if reason.contains("without permits to stop"))
+}
+
+async fn ask(
+    target: StopTarget,
+    time: Duration,
+    requester: u64,
+    scheduler: &SchedulerClient,
+    connection: &ConnectionArgs,
+) -> Result<PermitAnswer, CliError> {
+    let error = match scheduler.change_permits(target.clone(), time, requester).await {
+        Err(error) if lacks_permits(&error) => error,
+        answer => return Ok(answer?),
+    };
+    let store = match &target {
+        StopTarget::Nodes(nodes) => match nodes[..] {
+            [ClusterNode::Store(id)] => id,
+            _ => return Err(error.into()),
+        },
+        StopTarget::StoreAt(address) => {
+            let mut stores = scheduler.stores().await?;
+            let found = Vec::from_iter(stores.extract_if(.., |it| it.address == *address));
+            let [store] = &found[..] else {
+                let count = found.len();
+                return Err(CliError::refused(format!(
+                    "{count} stores have the address {address:?}"
+                ))
+                .with_hint("give an id of `kiva ctl store list`"));
+            };
+            store.id
+        }
+        StopTarget::MemberNamed(name) if !time.is_zero() => {
+            let members =
+                status::of_leader(connection, scheduler).await?.unwrap_or_default().members;
+            let Some(own) = members.into_iter().find(|it| it.name == *name) else {
+                return Err(error.into());
+            };
+            let mut answer = PermitAnswer::default();
+            answer.obstacle = own.standing.stop_obstacle;
+            answer
+                .warnings
+                .push("this leader has no permits: stop no other member meanwhile".into());
+            return Ok(answer);
+        }
+        _ => return Err(error.into()),
+    };
+    ask_earlier_release(store, time, scheduler, connection).await
+}
+
+/// Gets an answer from the status of a scheduler that drains any store on request.
+async fn ask_earlier_release(
     store: StoreId,
     time: Duration,
     scheduler: &SchedulerClient,
-    timeout: Duration,
-) -> Result<(), CliError> {
-    let leaders = async || {
-        Ok::<_, CliError>(scheduler.describe_store(store).await?.map_or(0, |it| it.leaders))
-    };
-    let all = leaders().await?;
-    let bar = progress::over_count(all, "moving leaders");
-    let mut left = all;
-    let mut give_up = Instant::now() + timeout;
-    while left > 0 && Instant::now() < give_up {
-        sleep(POLL_INTERVAL).await;
-        // A new leader of the scheduler does not know of the drain.
-        let nodes = scheduler.upgrade_status().await?.nodes;
-        if !nodes.iter().any(|it| it.node == ClusterNode::Store(store) && it.is_draining) {
-            scheduler.drain_store(store, time).await?;
+    connection: &ConnectionArgs,
+) -> Result<PermitAnswer, CliError> {
+    let mut answer = PermitAnswer::default();
+    answer.nodes.push(ClusterNode::Store(store));
+    if !time.is_zero() {
+        let stores = status::of_leader(connection, scheduler).await?.unwrap_or_default().stores;
+        let own = stores.into_iter().find(|it| it.id == store.get()).unwrap_or_default();
+        if own.standing.can_stop == Some(false) {
+            answer.warnings.push("regions with fewer than three voters pause meanwhile".into());
         }
-        let now_left = leaders().await?;
-        if now_left < left {
-            left = now_left;
-            give_up = Instant::now() + timeout;
-            bar.set_position(all - left);
-        }
+        answer.obstacle = own.standing.stop_obstacle;
+        answer.changed.extend(answer.nodes.iter().filter(|_| !own.is_draining));
     }
-    bar.finish_and_clear();
-    if left > 0 {
-        let message = format!("store {store} is draining, but has {} leaders", thousands(left));
-        return Err(CliError::refused(message).with_hint(
-            "a leader needs another healthy voter to move to, and the task `leaders` must not be \
-             paused: see `kiva ctl region why`",
-        ));
+    if answer.obstacle.is_none() {
+        scheduler.drain_store(store, time).await?;
+        answer.leaders = scheduler.describe_store(store).await?.map_or(0, |it| it.leaders);
     }
-    Ok(())
+    Ok(answer)
 }

@@ -3,11 +3,21 @@
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Health", &["status", "cluster", "hot"]),
+    ("Health", &["status", "cluster", "hot", "events", "debug"]),
     ("Data", &["raw", "txn", "watch", "import", "export", "keyspace", "tso"]),
     (
         "Cluster",
-        &["store", "member", "region", "operator", "scheduler", "rule", "config", "upgrade"],
+        &[
+            "store",
+            "member",
+            "zone",
+            "region",
+            "operator",
+            "scheduler",
+            "rule",
+            "config",
+            "upgrade",
+        ],
     ),
     ("Access control", &["user", "role", "auth"]),
     ("Backup and recovery", &["backup", "restore", "recover"]),

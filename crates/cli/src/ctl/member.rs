@@ -1,11 +1,13 @@
 //! `kiva ctl member`: administration of the scheduler's members.
 
 use clap::{Args, Subcommand};
-use kiva_client::rpc::MemberDetail;
+use kiva_client::rpc::{MemberDetail, StopTarget};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, Table};
 use serde_json::json;
+
+use super::drain;
 
 /// Flags of `kiva ctl member`.
 #[derive(Debug, Args)]
@@ -26,6 +28,13 @@ enum MemberCommand {
         #[arg(value_name = "PEERADDR")]
         peer_address: String,
     },
+    /// Get a permit to stop a member, and wait until it does not lead
+    Drain {
+        /// Name of the member
+        name: String,
+        #[command(flatten)]
+        drain: drain::DrainArgs,
+    },
     /// Remove a member permanently
     Remove {
         /// Id of the member
@@ -44,6 +53,10 @@ pub(crate) async fn run(
         MemberCommand::List => {}
         MemberCommand::Add { name, peer_address } => {
             scheduler.add_member(name, peer_address).await?;
+        }
+        MemberCommand::Drain { name, drain } => {
+            let target = StopTarget::MemberNamed(name.clone());
+            return drain::run(target, drain, &scheduler, connection, out).await;
         }
         MemberCommand::Remove { id } => {
             if !scheduler.list_members().await?.iter().any(|member| member.id == *id) {

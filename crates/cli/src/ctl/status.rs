@@ -63,7 +63,9 @@ pub(super) async fn warn_of_impossible_placement(connection: &ConnectionArgs) {
 }
 
 /// Asks all members at once. One that reaches no leader is believed only if no other does.
-async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), CliError> {
+pub(super) async fn fetch(
+    connection: &ConnectionArgs,
+) -> Result<(Value, StatusDocument), CliError> {
     let client = JsonClient::new(connection)?;
     let ask = async |address: &String| {
         let json = client.send_to(address, JSON_PATH, None).await?;

@@ -43,8 +43,8 @@ enum StoreCommand {
         #[arg(long)]
         cancel: bool,
     },
-    /// Move all leaders away from a store before its restart, and wait for that
-    Drain(drain::DrainArgs),
+    /// Get a permit to stop a store, and wait until it leads no region
+    Drain(drain::StoreDrainArgs),
     /// Free the disk space of deleted, replaced and expired data now
     Compact(compact::CompactArgs),
     /// Set labels of a store, in addition to its own
@@ -101,7 +101,7 @@ pub(crate) async fn run(
         StoreCommand::Remove { store, cancel } => {
             describe(&scheduler.remove_store(store, cancel).await?, out)
         }
-        StoreCommand::Drain(ref args) => drain::run(args, &scheduler, connection, out).await,
+        StoreCommand::Drain(ref args) => drain::run_store(args, &scheduler, connection, out).await,
         StoreCommand::Compact(ref args) => compact::run(args, &scheduler, connection, out).await,
         StoreCommand::Label { store, ref labels } => {
             let labels: Vec<_> =

@@ -24,7 +24,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 stores. Every node can go back to the old binary until the upgrade is finished.
 
 Examples:
-  kiva ctl upgrade check       before each restart
+  kiva ctl upgrade check       before the first restart
+  kiva ctl member drain a      before the restart of a member
   kiva ctl store drain 4       before the restart of a store
   kiva ctl upgrade status
   kiva ctl upgrade finish      when all nodes have the new binary

@@ -22,6 +22,8 @@
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
 //! | `upgrade` | cluster versions, drains, checks of the configuration |
+//! | `permits` | permits to stop stores, members and zones |
+//! | `debug` | events and debug bundles |
 //! | `zones` | preferred zones, and the settings for distant stores |
 //! | `readme` | examples of the README |
 //! | `durable` | syncs of new files and folders |
@@ -35,6 +37,7 @@ mod cluster;
 mod connecting;
 mod crash;
 mod ctl;
+mod debug;
 #[cfg(target_os = "linux")]
 mod durable;
 mod etcd;
@@ -44,6 +47,7 @@ mod inspect;
 mod limits;
 mod monitoring;
 mod output;
+mod permits;
 mod process;
 mod readme;
 mod recover;

@@ -83,6 +83,10 @@ const SCRIPT: &str = "
     ctl store remove 99
     ctl member list
     ctl member remove 99
+    ctl member drain nobody
+    ctl zone drain nowhere
+    ctl events
+    ctl debug bundle missing/bundle.tar.gz
     ctl region list
     ctl region tree
     ctl region find a

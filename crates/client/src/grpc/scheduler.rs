@@ -28,9 +28,10 @@ use super::{describe, within};
 use crate::admin_calls::admin_calls;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
-    RegionInfo, RegionOrder, SchedulerCallError as Error, SchedulerFuture, SchedulerPort,
-    StoreDetail, StoreInfo, StoreSettings, StoreStatus, UpgradeAction, UpgradeStatus,
+    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, PermitAnswer,
+    RegionDetail, RegionInfo, RegionOrder, SchedulerCallError as Error, SchedulerFuture,
+    SchedulerPort, StopTarget, StoreDetail, StoreInfo, StoreSettings, StoreStatus, UpgradeAction,
+    UpgradeStatus,
 };
 use crate::wire;
 use timestamps::TsoStream;
@@ -38,6 +39,10 @@ use timestamps::TsoStream;
 /// Reason for the refusal of a call that schedulers from before cluster versions lack.
 const NO_CLUSTER_VERSIONS: &str = "its leader runs a binary without cluster versions: upgrade the \
                                    members of the scheduler first";
+
+/// The same for schedulers up to release 0.5.
+const NO_PERMITS: &str = "its leader runs a binary without permits to stop: upgrade the members of \
+                          the scheduler first";
 
 /// Unwraps a response and takes its header out. Returns from the caller if the call has failed, or
 /// if the header has an error.

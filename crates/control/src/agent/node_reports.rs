@@ -62,8 +62,11 @@ impl StoreAgent {
         let hints = self.executor.concurrency_manager().gc_hints();
         let oldest_read = hints.take_oldest_read();
         let requested_safe_point = hints.take_requested_safe_point();
+        let router = self.executor.router();
         let report = NodeReport {
-            lags: self.executor.router().follower_lags(),
+            lags: router.follower_lags(),
+            missed_probes: router.probe_links(versions.in_use),
+            is_damaged: !router.damaged_regions().is_empty(),
             leaderless,
             oldest_read,
             requested_safe_point,

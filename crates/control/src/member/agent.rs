@@ -415,8 +415,14 @@ impl MemberAgent {
         versions: VersionReport,
     ) -> Result<Option<NodeVerdict>, MemberError> {
         let zone = self.options.zone.clone();
-        let report =
-            NodeReport { zone, lags: self.groups.follower_lags(), ..self.ports.machine.report() };
+        let report = NodeReport {
+            zone,
+            lags: self.groups.follower_lags(),
+            // Both groups use the same addresses.
+            missed_probes: self.groups.scheduler.probe_links(versions.in_use),
+            is_damaged: self.groups.is_damaged(),
+            ..self.ports.machine.report()
+        };
         let clock = &self.ports.machine.clock;
         let sent = clock.now();
         let verdict = if let KnownLeader::Loading(own) | KnownLeader::Local(own) = leader {

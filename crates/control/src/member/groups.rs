@@ -104,6 +104,11 @@ impl MemberGroups {
         sums
     }
 
+    /// Returns true if a replica cannot read some of its data.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.routers().any(|router| !router.damaged_regions().is_empty())
+    }
+
     /// Hands the groups that this member leads to one of these, if it has caught up.
     pub(super) async fn hand_over(&self, is_wanted: impl Fn(StoreId) -> bool) {
         for router in Vec::from_iter(self.routers().cloned()) {

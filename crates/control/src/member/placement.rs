@@ -1,10 +1,7 @@
 //! Placement during one term. It runs on a pool, so that no thread with timestamps waits for it.
 
 use std::convert::Infallible;
-use std::future::pending;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use futures_channel::oneshot;
 use kiva_base::Clock;
 use kiva_base::clock::with_timeout;
 use kiva_kv::BlockingPool;
@@ -12,6 +9,7 @@ use kiva_scheduler::limits::PATROL_INTERVAL;
 use kiva_scheduler::{Scheduler, SchedulerOpenError};
 
 use crate::answers::LeaderAnswers;
+use crate::pool::on_pool;
 
 /// Loads the regions, calls `on_loaded`, and then decides on heartbeats and patrols for ever.
 pub(super) async fn run(
@@ -30,8 +28,11 @@ pub(super) async fn run(
             for instruction in scheduler.place() {
                 sender.send_instruction(instruction);
             }
-            for instruction in is_patrol_due.then(|| scheduler.patrol()).into_iter().flatten() {
-                sender.send_instruction(instruction);
+            if is_patrol_due {
+                for instruction in scheduler.patrol() {
+                    sender.send_instruction(instruction);
+                }
+                scheduler.review_starting_stores();
             }
         };
         on_pool(pool, &answers.scheduler, decide).await;
@@ -39,23 +40,5 @@ pub(super) async fn run(
             patrol_at = clock.now() + PATROL_INTERVAL;
         }
         with_timeout(clock, patrol_at.since(clock.now()), answers.news.notified()).await;
-    }
-}
-
-async fn on_pool<T: Send + 'static>(
-    pool: &dyn BlockingPool,
-    scheduler: &Scheduler,
-    work: impl FnOnce(&Scheduler) -> T + Send + 'static,
-) -> T {
-    let (done, result) = oneshot::channel();
-    let scheduler = scheduler.clone();
-    pool.run(Box::new(move || {
-        drop(done.send(catch_unwind(AssertUnwindSafe(|| work(&scheduler)))));
-    }));
-    match result.await {
-        // A panic has to end the member, which this task supervises.
-        Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
-        // The pool is shutting down.
-        Err(oneshot::Canceled) => pending().await,
     }
 }

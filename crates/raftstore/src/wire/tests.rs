@@ -343,8 +343,9 @@ fn hibernation_messages_survive_encoding() {
     ];
     let roll_call = roll_call.map(|message| Content::RollCall(Box::new(message)));
     let handover = [HandoverMsg::Request, HandoverMsg::Offer(Timestamp(77))].map(Content::Handover);
-    let contents =
-        contents.into_iter().chain([Content::StoreAlive]).chain(roll_call).chain(handover);
+    let probes = [LinkProbeMsg::Request, LinkProbeMsg::Reply, LinkProbeMsg::ReplyAndRequest];
+    let contents = contents.into_iter().chain(probes.map(Content::LinkProbe));
+    let contents = contents.chain([Content::StoreAlive]).chain(roll_call).chain(handover);
     let envelopes: Vec<_> =
         contents.map(|content| Envelope { content, ..envelope(3, Body::NewerTerm) }).collect();
     let frame = encode_frames(&envelopes, NO_LIMIT).remove(0);

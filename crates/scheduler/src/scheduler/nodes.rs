@@ -1,14 +1,16 @@
 //! Judgement of nodes by their own reports, and by those of the leaders that they follow.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{Moment, Peer, PeerRole, RegionId, StoreId};
+use kiva_base::{KeyRange, Moment, Peer, PeerRole, RegionId, StoreId};
 use kiva_raftstore::options::Options;
 
 use super::Scheduler;
 use crate::candidate::{Candidate, LeaderMove};
 use crate::cluster::{ClusterView, FreeSpace};
+use crate::config::Task;
 use crate::limits::{PREFERRED_LEADER_DELAY, START_DOUBT_TIMEOUTS, STORE_SILENT};
 use crate::node_history::NodeFailures;
 use crate::node_report::NodeCondition;
@@ -61,9 +63,7 @@ impl Scheduler {
     pub fn voter_check(&self) -> VoterCheck {
         let cluster = self.cluster_view();
         let is_in_doubt = |id: &StoreId| {
-            cluster.stores[id].is_silent
-                || self.is_draining(*id)
-                || self.is_restarting(ClusterNode::Store(*id))
+            cluster.stores[id].is_silent || self.is_restarting(ClusterNode::Store(*id))
         };
         let in_doubt = cluster.stores.keys().copied().filter(is_in_doubt).collect();
         VoterCheck { cluster, in_doubt }
@@ -88,6 +88,35 @@ impl Scheduler {
         })
     }
 
+    /// Returns true if a starting node is in sync, and has the replicas that regions lack.
+    pub fn has_caught_up(&self, node: ClusterNode) -> bool {
+        let has_replicas = |id| self.shared.state().nodes.awaited_by.get(&id) == Some(&None);
+        (matches!(node, ClusterNode::Member(_)) || has_replicas(node.id())) && !self.is_behind(node)
+    }
+
+    /// Looks for regions that wait for a voter on a starting store. Called periodically, on a
+    /// thread that may take its time.
+    pub fn review_starting_stores(&self) {
+        let mut starting = self.of_reports(|it| it.is_starting);
+        starting.retain(|node, is_starting| *is_starting && matches!(node, ClusterNode::Store(_)));
+        for store in starting.keys().map(|node| node.id()) {
+            let known = self.shared.state().nodes.awaited_by.get(&store).copied();
+            if known == Some(None) {
+                continue;
+            }
+            let cluster = self.cluster_view();
+            let waits = |report: &Arc<RegionHeartbeat>| {
+                cluster.config.is_enabled(Task::Replicas)
+                    && cluster.awaits_voter(report, std::iter::once(store))
+            };
+            let last = known.flatten().and_then(|id| self.region_by_id(id.get()).ok()?);
+            // Repairs tend to go in key order, so the last region saves the most searches.
+            let all = || self.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default();
+            let found = last.filter(waits).or_else(|| all().into_iter().rfind(waits));
+            self.shared.state_mut().nodes.awaited_by.insert(store, found.map(|it| it.region.id));
+        }
+    }
+
     /// Returns the members to which this one should hand the groups that it leads, the best first.
     pub fn better_leaders(&self, member: StoreId) -> Vec<StoreId> {
         let nodes = self.node_conditions();
@@ -101,7 +130,9 @@ impl Scheduler {
                     && self.is_active_member(id)
                     && self.is_voting_member(id)
                     && !lags.contains_key(&node),
-                is_excluded: report.hung_disk.is_some() || report.is_stopping,
+                is_excluded: report.hung_disk.is_some()
+                    || report.is_stopping
+                    || self.is_draining(node),
                 is_last_resort: self.leader_backoff(node).is_some()
                     || report.space.is_some_and(FreeSpace::is_borderline),
                 space: report.space.map_or(FreeSpace::Ample, FreeSpace::of),

@@ -85,6 +85,9 @@ impl Scheduler {
         let now = self.shared.clock.now();
         self.shared.state_mut().nodes.on_report(node, &report, now);
         let time_ms = self.is_time_settled().then(|| self.time_ms());
+        if let Some(time_ms) = time_ms {
+            self.shared.state_mut().permits.on_report(node, &report, time_ms);
+        }
         // A report that has waited for the end of a partition looks like a clock that is behind.
         let is_behind = |reading_ms: &u64| {
             time_ms.is_some_and(|time_ms| *reading_ms < time_ms && !agree(*reading_ms, time_ms))
@@ -115,6 +118,11 @@ impl Scheduler {
             (*node, NodeCondition { report: report.clone(), age: now.since(*at), clock_skew_ms })
         };
         self.node_reports().iter().map(condition).collect()
+    }
+
+    /// Returns a part of the recent report of each node.
+    pub(super) fn of_reports<T>(&self, part: fn(&NodeReport) -> T) -> BTreeMap<ClusterNode, T> {
+        self.node_reports().iter().map(|(node, it)| (*node, part(&it.report))).collect()
     }
 
     /// Returns the cluster time in Unix milliseconds.

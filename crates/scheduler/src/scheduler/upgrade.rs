@@ -1,4 +1,4 @@
-//! Rolling upgrades: admission of nodes by their binaries, the finish, and drains of stores.
+//! Rolling upgrades: admission of nodes by their binaries, and the finish.
 //!
 //! Admission and finish both hold the writer. So a node that starts with an old binary either keeps
 //! the upgrade from finishing, or is refused.
@@ -11,7 +11,7 @@ use tracing::info;
 use super::{Scheduler, StateWriter};
 use crate::cluster::StoreHealth;
 use crate::error::{Error, RequestError};
-use crate::limits::{DRAIN_TIME_MAX, VERSION_1_TICK_MS, VERSION_REPORT_TTL};
+use crate::limits::{VERSION_1_TICK_MS, VERSION_REPORT_TTL};
 use crate::state::StateCommand;
 use crate::store::{StoreState, StoreView};
 use crate::tso::TimestampOracle;
@@ -31,7 +31,7 @@ impl Scheduler {
         let stores = state.stores().values().map(|view| &view.store);
         let stores = stores.filter(|it| matches!(it.state, StoreState::Up | StoreState::Offline));
         let stores = stores.map(|it| (ClusterNode::Store(it.id), it.address.clone()));
-        state.upgrade().status(members.chain(stores), self.shared.clock.now())
+        state.upgrade().status(members.chain(stores), &state.permits, self.shared.clock.now())
     }
 
     /// Refuses a node whose binary is older than the cluster version. `binary` is `None` if it is
@@ -86,7 +86,7 @@ impl Scheduler {
         let now = self.shared.clock.now();
         let tick_ms = self.settings().tick_ms;
         let mut state = self.shared.state_mut();
-        state.upgrade_mut().set_drain(store, None);
+        state.permits.on_start(ClusterNode::Store(store));
         if state.upgrade().record().version > ClusterVersion::OLDEST || tick_ms == VERSION_1_TICK_MS
         {
             return Ok(());
@@ -179,20 +179,5 @@ impl Scheduler {
             return Ok(());
         }
         self.save(&mut writer, StateCommand::PutVersion(VersionRecord { is_held, ..known })).await
-    }
-
-    /// Moves all leaders away from a store for this time, or until it starts again; zero ends the
-    /// drain. Kept in memory only: the next leader does not know of it.
-    pub fn drain_store(&self, id: u64, time: Duration) -> Result<(), RequestError> {
-        let store = self.store(id)?.store.id;
-        let end = (!time.is_zero()).then(|| self.shared.clock.now() + time.min(DRAIN_TIME_MAX));
-        info!(store_id = id, is_draining = end.is_some(), "changing the drain of a store");
-        self.shared.state_mut().upgrade_mut().set_drain(store, end);
-        Ok(())
-    }
-
-    /// Returns true while a store is drained.
-    pub fn is_draining(&self, store: StoreId) -> bool {
-        self.shared.state().upgrade().is_draining(store, self.shared.clock.now())
     }
 }

@@ -8,11 +8,13 @@ use kiva_base::{RegionId, StoreId, Timestamp};
 
 use super::ClusterMeta;
 use crate::config::ScheduleConfig;
+use crate::event::ClusterEvent;
 use crate::gc::GcBarrier;
 use crate::keyspace::Keyspace;
 use crate::log_loss::StoreLog;
 use crate::members::Member;
 use crate::operator_history::OperatorOutcome;
+use crate::permit::PermitPatch;
 use crate::range_journal::JournalPatch;
 use crate::region_labels::LabelPatch;
 use crate::regions::RegionHeartbeat;
@@ -70,6 +72,10 @@ pub enum StateCommand {
     PutAuthPolicy(AuthPolicy),
     /// Adds finished operators to the history.
     PutOperatorOutcomes(Vec<OperatorOutcome>),
+    /// Grants and ends permits to stop.
+    PatchPermits(PermitPatch),
+    /// Adds events, or raises their counts.
+    PutEvents(Vec<ClusterEvent>),
     /// Removes the records of `MetaStorage`, which has these keys.
     RemoveMetaStorage(Vec<Bytes>),
     /// Advances the GC safe point.

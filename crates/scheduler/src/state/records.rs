@@ -4,13 +4,14 @@ use kiva_engine::WriteBatch;
 use prost::Message;
 
 use super::{
-    AUTH, AUTH_VERSION, BOOTSTRAPPED, CLUSTER_META, CLUSTER_VERSION, CONFIG, EXTERNAL, FAMILY,
-    GC_BARRIER, IDS, KEYSPACE, LABEL_RULE, LOG, MEMBER, META_ENTRY, OUTCOME, RANGE_CHANGE, REGION,
-    REVISION, RULE, RULE_GROUP, SAFE_POINT, STORE, STORE_SETTINGS, StateCommand, TOOL, VERSION,
-    WINDOW, version,
+    AUTH, AUTH_VERSION, BOOTSTRAPPED, CLUSTER_META, CLUSTER_VERSION, CONFIG, EVENT, EXTERNAL,
+    FAMILY, GC_BARRIER, IDS, KEYSPACE, LABEL_RULE, LOG, MEMBER, META_ENTRY, OUTCOME, PERMIT,
+    RANGE_CHANGE, REGION, REVISION, RULE, RULE_GROUP, SAFE_POINT, STORE, STORE_SETTINGS,
+    StateCommand, TOOL, VERSION, WINDOW, version,
 };
-use crate::limits::OPERATOR_HISTORY_MAX;
-use crate::upgrade::VersionRecord;
+use crate::limits::{EVENTS_MAX, OPERATOR_HISTORY_MAX};
+use crate::permit::Permit;
+use crate::upgrade::{ClusterNode, VersionRecord};
 use crate::wire;
 
 impl StateCommand {
@@ -89,6 +90,23 @@ impl StateCommand {
                     put(&key_with_id(OUTCOME, place), &wire::encode_outcome(outcome));
                 }
             }
+            Self::PatchPermits(patch) => {
+                for (node, permit) in patch.iter().filter_map(|(node, it)| Some((node, it.ok()?))) {
+                    let Permit { granted_ms, expires_ms, started_ms, requester, is_shared } =
+                        permit;
+                    let body = [granted_ms, expires_ms, started_ms, requester, is_shared.into()]
+                        .map(u64::to_be_bytes);
+                    put(&permit_key(*node), body.as_flattened());
+                }
+                for (node, _) in patch.iter().filter(|(_, change)| change.is_err()) {
+                    batch.delete(FAMILY, &permit_key(*node));
+                }
+            }
+            Self::PutEvents(events) => {
+                for event in events {
+                    put(&key_with_id(EVENT, event.number % EVENTS_MAX), &wire::encode_event(event));
+                }
+            }
             Self::RemoveMetaStorage(keys) => {
                 batch.delete(FAMILY, REVISION);
                 for key in keys {
@@ -129,6 +147,11 @@ impl StateCommand {
         }
         batch
     }
+}
+
+fn permit_key(node: ClusterNode) -> Vec<u8> {
+    let is_member = matches!(node, ClusterNode::Member(_));
+    key_with_id(&[PERMIT, &[is_member.into()]].concat(), node.id().get())
 }
 
 fn key_with_id(prefix: &[u8], id: u64) -> Vec<u8> {

@@ -30,6 +30,9 @@ pub fn node_report_to_wire(report: NodeReport) -> ReportVersionRequest {
         disk_bytes: report.space.map_or(0, |it| it.total),
         free_bytes: report.space.map_or(0, |it| it.free),
         lags: report.lags.into_iter().map(lag).collect(),
+        missed_probes: report.missed_probes.iter().map(|(id, count)| (id.get(), *count)).collect(),
+        is_damaged: report.is_damaged,
+        started_ms: report.started_ms,
         is_starting: report.is_starting,
         is_stopping: report.is_stopping,
         ..ReportVersionRequest::default()
@@ -39,6 +42,7 @@ pub fn node_report_to_wire(report: NodeReport) -> ReportVersionRequest {
 /// Returns the report in a request, cut to its limits.
 pub fn node_report_from_wire(request: &ReportVersionRequest) -> NodeReport {
     let leaderless = request.leaderless_regions.iter().take(LEADERLESS_REPORTED_MAX);
+    let missed = request.missed_probes.iter().take(LAGS_REPORTED_MAX);
     let lag = |it: &kivapb::FollowerLag| {
         Some((StoreId::new(it.node_id)?, FollowerLag { entries: it.entries, is_down: it.is_down }))
     };
@@ -54,6 +58,9 @@ pub fn node_report_from_wire(request: &ReportVersionRequest) -> NodeReport {
         space: Some(Space { total: request.disk_bytes, free: request.free_bytes })
             .filter(|it| it.total > 0),
         lags: request.lags.iter().take(LAGS_REPORTED_MAX).filter_map(lag).collect(),
+        missed_probes: missed.filter_map(|(id, it)| Some((StoreId::new(*id)?, *it))).collect(),
+        is_damaged: request.is_damaged,
+        started_ms: request.started_ms,
         is_starting: request.is_starting,
         is_stopping: request.is_stopping,
         leaderless: leaderless.copied().filter_map(RegionId::new).collect(),

@@ -5,6 +5,7 @@ mod clocks;
 mod gc;
 mod leadership;
 mod many_regions;
+mod permits;
 mod range_journal;
 
 use std::sync::Arc;
@@ -592,20 +593,6 @@ fn stores_of_version_1_do_not_run_beside_later_ones_with_another_tick() {
     test.scheduler.on_store_heartbeat(nodes[0].id().get(), StoreStats::default()).unwrap();
     assert!(is_refused(start(nodes[1], None)));
     start(nodes[1], Some(ClusterVersion::CURRENT)).unwrap();
-}
-
-#[test]
-fn a_drain_ends_after_its_time_or_with_the_next_start_of_the_store() {
-    let test = TestScheduler::new();
-    let id = test.bootstrap().0.id;
-    let scheduler = &test.scheduler;
-    scheduler.drain_store(id.get(), DAY / 2).unwrap();
-    assert!(scheduler.is_draining(id));
-    test.clock.advance(DAY / 2);
-    assert!(!scheduler.is_draining(id));
-    scheduler.drain_store(id.get(), DAY / 2).unwrap();
-    scheduler.on_store_start(id, Some(ClusterVersion::CURRENT)).unwrap();
-    assert!(!scheduler.is_draining(id));
 }
 
 /// Version 1 sends no reports, so nothing tells that the node is back.

@@ -1,5 +1,6 @@
-//! Lines of the audit log about users and roles. They have no keys.
+//! Lines of the audit log about users, roles and permits. They have no keys.
 
+use kiva_api::placement::ClusterNode;
 use kiva_auth::AuthChange;
 use kiva_net::Identity;
 use tracing::{info, warn};
@@ -18,6 +19,14 @@ pub fn refused_command(call: &str, denied: &AccessDenied) {
     let reason = denied.to_string();
     if is_due(format!("{call} {reason}"), REFUSAL_LOG_INTERVAL) {
         warn!(target: "audit", call, reason, "refused a command");
+    }
+}
+
+/// Records the nodes that have got a permit to stop, or have returned theirs.
+pub fn permit_change(sender: Option<&Identity>, nodes: &[ClusterNode], is_granted: bool) {
+    let name = sender.map(|sender| &*sender.name);
+    for node in nodes {
+        info!(target: "audit", name, %node, is_granted, "changed a permit to stop");
     }
 }
 

@@ -74,7 +74,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         Operate,
         "RemoveStore ChangeStore RemoveMember AddOperator CancelOperator ChangeWays AddKeyspace \
          AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog ImportMetadata \
-         RecordJournalGap",
+         RecordJournalGap ChangePermits",
     ),
     (
         "kivapb.Cluster",
@@ -144,6 +144,7 @@ const ROUTES: &[(&str, CallClass)] = &[
     ("/", Client),
     ("/config", Client),
     ("/dashboard", Client),
+    ("/kiva/v1/debug", Operate),
     ("/kiva/v1", Client),
     ("/log-level", Client),
     ("/pd/api", Client),
@@ -264,6 +265,7 @@ mod tests {
             (Method::GET, "/pd/api/v2/ready", Some(Open)),
             (Method::GET, "/pd/api/v2/keyspaces", Some(Client)),
             (Method::GET, "/", Some(Client)),
+            (Method::GET, "/kiva/v1/debug", Some(Operate)),
             (Method::GET, "/pd/api/v1/stores", Some(Client)),
             (Method::DELETE, "/pd/api/v1/store/1", Some(Operate)),
             (Method::POST, "/v3/kv/put", Some(Client)),

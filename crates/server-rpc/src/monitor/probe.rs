@@ -39,6 +39,12 @@ pub(super) fn routes() -> Router<Monitor> {
         .route("/ready", handler(Probe::Readiness))
 }
 
+/// Returns a line for each check.
+pub(super) async fn report(monitor: Monitor) -> String {
+    let verbose = Query(vec![("verbose".to_owned(), String::new())]);
+    answer(Probe::Readiness, State(monitor), None, verbose).await.1
+}
+
 /// Runs all checks of a probe except those of `?exclude=NAME`, or the `only` one.
 async fn answer(
     probe: Probe,

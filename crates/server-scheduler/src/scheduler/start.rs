@@ -37,8 +37,8 @@ use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::reachability::AdvertisedAddress;
 use kiva_server_rpc::resources::MemoryLimit;
 use kiva_server_rpc::runtime::{
-    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger,
-    blocking, cores, random_seed, serve, shutdown, spawn,
+    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger, cores,
+    random_seed, serve, shutdown, spawn,
 };
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::log_folder::{check_no_stray_log, has_log, open_log_folder};
@@ -64,6 +64,7 @@ use crate::limits::{
     MEMBER_SEGMENT_BYTES, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
     SCHEDULER_SCRUB_INTERVAL, UPGRADE_DELAY_MS,
 };
+use crate::runtime_pool::RuntimePool;
 use crate::service::discovery::DiscoveryService;
 
 /// Settings and handles that all steps share.
@@ -146,6 +147,7 @@ impl<'a> MemberStart<'a> {
         let etcd = EtcdHost::new(etcd, stop.clone());
         let clock = Arc::new(SystemClock);
         let monitor = etcd.monitor.clone();
+        super::debug_files::add(&monitor, config, engine.clone());
         let calls =
             GrpcMemberCalls::new(dialer.clone(), config.name.clone(), config.etcd.is_standalone());
         let logs = open_logs(config)?;
@@ -318,6 +320,8 @@ impl<'a> MemberStart<'a> {
                 .with_http_routes(
                     HttpRouter::new().route(JSON_PATH, get_service(scheduler.clone())),
                 )
+                .with_http_routes(self.status_page(scheduler.clone()).event_routes())
+                .with_http_routes(self.monitor.debug_routes())
                 .with_grpc_fallback(scheduler)
                 .with_http_routes(super::pd_probes::version(&self.config.reported_version));
         }
@@ -334,16 +338,11 @@ impl<'a> MemberStart<'a> {
         let proxy = LeaderProxy::new(self.dialer.clone(), route.subscribe());
         let scheduler = proxy.clone();
         let etcd = self.etcd.clone();
-        let page = StatusPage {
-            leader: proxy.clone(),
-            engine: self.engine.clone(),
-            name: self.config.name.clone(),
-            machine: self.monitor.machine.clone(),
-        };
         let page = if self.config.etcd.is_standalone() {
             HttpRouter::new()
         } else {
-            page.routes().merge(super::pd_probes::routes(&self.monitor))
+            let page = self.status_page(proxy.clone()).routes();
+            page.merge(super::pd_probes::routes(&self.monitor)).merge(self.monitor.debug_routes())
         };
         let users = self.users.as_ref().map(|users| users.table.clone());
         let connections = self.config.connections;
@@ -366,6 +365,11 @@ impl<'a> MemberStart<'a> {
         let serving = serving.map_err(io_error("serve", address))?;
         self.monitor.add_port("client", &serving);
         Ok((serving, route, proxy))
+    }
+
+    fn status_page(&self, leader: LeaderProxy) -> StatusPage {
+        let machine = self.monitor.machine.clone();
+        StatusPage { leader, engine: self.engine.clone(), name: self.config.name.clone(), machine }
     }
 
     /// Returns the transaction service. It finds the leader through this member's own port.
@@ -468,13 +472,4 @@ fn open_logs(config: &SchedulerConfig) -> Result<MemberLogs, SchedulerStartError
     let path = path.join(ETCD_FOLDER);
     let etcd = has_log(&path).then(|| config.etcd.open_log(&path)).transpose()?;
     Ok(MemberLogs { scheduler, etcd })
-}
-
-/// Blocking threads of the current runtime.
-struct RuntimePool;
-
-impl kiva_kv::BlockingPool for RuntimePool {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        spawn(blocking(job));
-    }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
@@ -18,12 +18,16 @@ use kiva_raftstore::meta::load_ident;
 use kiva_scheduler::{Member, state};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::monitor::MachineMonitor;
-use kiva_status::page::{self, JSON_PATH, POLICY, SCRIPT, SCRIPT_PATH, STYLE, STYLE_PATH};
+use kiva_status::limits::ROWS_MAX;
+use kiva_status::page::{
+    self, EVENTS_PATH, JSON_PATH, POLICY, SCRIPT, SCRIPT_PATH, STYLE, STYLE_PATH,
+};
 use kiva_status::{MachineFacts, MemberState, MemberSummary, StatusDocument, without_leader};
 use serde_json::json;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
+use super::debug_files;
 use crate::leader_proxy::LeaderProxy;
 use crate::limits::{STATUS_SIZE_MAX, STATUS_TIMEOUT};
 
@@ -46,17 +50,34 @@ impl StatusPage {
             .route(STYLE_PATH, get(async || file("text/css; charset=utf-8", STYLE)))
             .route(SCRIPT_PATH, get(async || file("text/javascript; charset=utf-8", SCRIPT)))
             .route(JSON_PATH, get(json))
-            .with_state(self)
+            .with_state(self.clone())
+            .merge(self.event_routes())
+    }
+
+    pub(super) fn event_routes(self) -> Router {
+        Router::new().route(EVENTS_PATH, get(events)).with_state(self)
     }
 
     /// Returns the document as JSON, or the response of a leader that refuses.
+    async fn document(self, request: Request) -> Result<Bytes, Response> {
+        match self.ask_leader(JSON_PATH, request).await? {
+            Some(document) => Ok(document),
+            None => Ok(serde_json::to_vec(&self.own_document()).unwrap_or_default().into()),
+        }
+    }
+
+    /// Returns the leader's JSON at a path; `None` if no leader answers.
     ///
     /// The caller's own request goes on to the leader, with its identity, and with the mark that
     /// keeps it from being forwarded twice.
-    async fn document(self, request: Request) -> Result<axum::body::Bytes, Response> {
+    async fn ask_leader(
+        &self,
+        path: &'static str,
+        request: Request,
+    ) -> Result<Option<Bytes>, Response> {
         let mut request = request.map(|_| Body::empty());
         *request.method_mut() = Method::GET;
-        *request.uri_mut() = Uri::from_static(JSON_PATH);
+        *request.uri_mut() = Uri::from_static(path);
         let asking = async {
             let Ok(response) = self.leader.clone().oneshot(request).await;
             match response.status() {
@@ -68,14 +89,12 @@ impl StatusPage {
                 _ => Err(response),
             }
         };
-        match timeout(STATUS_TIMEOUT, asking).await.unwrap_or(Ok(None))? {
-            Some(document) => Ok(document),
-            None => Ok(serde_json::to_vec(&self.own_document()).unwrap_or_default().into()),
-        }
+        timeout(STATUS_TIMEOUT, asking).await.unwrap_or(Ok(None))
     }
 
     fn own_document(&self) -> StatusDocument {
         let summary = |member: &Member| MemberSummary {
+            id: member.id.get(),
             name: member.name.clone(),
             address: member.client_address.clone(),
             state: MemberState::Unknown,
@@ -90,7 +109,9 @@ impl StatusPage {
             hung_disk: self.machine.hung_disk().map(|disk| disk.to_string()),
             ..MachineFacts::default()
         };
-        without_leader(cluster, SystemClock.wall_ms(), members, &own)
+        let mut events = debug_files::events(&*snapshot).unwrap_or_default();
+        events.truncate(ROWS_MAX);
+        StatusDocument { events, ..without_leader(cluster, SystemClock.wall_ms(), members, &own) }
     }
 }
 
@@ -102,6 +123,15 @@ async fn html(State(page): State<StatusPage>, request: Request) -> Result<Respon
 
 async fn json(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
     Ok(file("application/json", page.document(request).await?))
+}
+
+async fn events(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
+    if let Some(events) = page.ask_leader(EVENTS_PATH, request).await? {
+        return Ok(file("application/json", events));
+    }
+    let events = debug_files::events(&*page.engine.snapshot());
+    let events = events.map_err(|error| bad_gateway(&format!("no leader answers, and {error}")))?;
+    Ok(file("application/json", json!({ "is_current": false, "events": events }).to_string()))
 }
 
 fn file(content_type: &'static str, content: impl Into<Body>) -> Response {

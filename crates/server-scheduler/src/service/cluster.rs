@@ -76,7 +76,14 @@ impl Cluster for SchedulerService {
         &self,
         request: Request<DrainStoreRequest>,
     ) -> Served<DescribeStoreResponse> {
-        self.on_drain(request.into_inner()).map(Response::new)
+        self.on_drain(request).await.map(Response::new)
+    }
+
+    async fn change_permits(
+        &self,
+        request: Request<ChangePermitsRequest>,
+    ) -> Served<ChangePermitsResponse> {
+        self.on_permit_change(request).await.map(Response::new)
     }
 
     async fn report_activity(

@@ -1,13 +1,10 @@
 //! Calls of `kivapb.Cluster` for rolling upgrades.
 
-use std::time::Duration;
-
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
 use kiva_base::ClusterId;
 use kiva_base::codec::DecodeError;
 use kiva_proto::kivapb::{
-    ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportVersionRequest,
-    ReportVersionResponse, UpgradeResponse,
+    ChangeUpgradeRequest, ReportVersionRequest, ReportVersionResponse, UpgradeResponse,
 };
 use kiva_scheduler::wire;
 use tonic::Status;
@@ -56,21 +53,8 @@ impl SchedulerService {
         let (header, _) = self.respond(changed)?;
         Ok(UpgradeResponse { header, ..self.upgrade_response() })
     }
-
-    pub(super) fn on_drain(
-        &self,
-        request: DrainStoreRequest,
-    ) -> Result<DescribeStoreResponse, Status> {
-        let DrainStoreRequest { header, store_id, duration_ms } = request;
-        self.check(&header)?;
-        let drained = self.scheduler.drain_store(store_id, Duration::from_millis(duration_ms));
-        let (header, found) =
-            self.respond(drained.and_then(|()| self.scheduler.describe_store(store_id)))?;
-        let found = found.as_ref().map(wire::describe_store_to_wire).unwrap_or_default();
-        Ok(DescribeStoreResponse { header, ..found })
-    }
 }
 
-fn malformed(error: DecodeError) -> Status {
+pub(super) fn malformed(error: DecodeError) -> Status {
     Status::invalid_argument(error.to_string())
 }

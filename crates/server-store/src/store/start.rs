@@ -129,6 +129,8 @@ impl<'a> StoreStart<'a> {
         let schedulers = config.scheduler_addresses()?;
         let clock = Arc::new(SystemClock);
         let monitor = Monitor::new(shutdown.clone());
+        let settings = format!("{config:#?}\n");
+        monitor.add_debug_file("settings.txt", move || settings.clone());
         let users = matches!(dialer, Dialer::Tls(_)).then(UserTable::default);
         Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor, users })
     }

@@ -49,7 +49,8 @@ impl StatusServer {
             };
             pages.clone().oneshot(request).await.into_response()
         };
-        let routes = monitor.routes().merge(log_level::routes()).fallback(page);
+        let routes = monitor.routes().merge(monitor.debug_routes());
+        let routes = routes.merge(log_level::routes()).fallback(page);
         let make =
             move || PortService::new(Routes::default(), routes.clone()).with_users(users.clone());
         let (stop, stopped) = shutdown();

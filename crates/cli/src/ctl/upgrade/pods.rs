@@ -10,13 +10,16 @@ mod order;
 use std::time::Duration;
 
 use clap::Args;
+use kiva_client::rpc::StopTarget;
 use kiva_console::connection::{ConnectionArgs, parse_seconds};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, note};
+use kiva_server_rpc::runtime::random_seed;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::check;
+use crate::ctl::drain;
 use kubernetes::KubernetesClient;
 use order::{Pod, PodSet, PodState};
 
@@ -24,6 +27,10 @@ use order::{Pod, PodSet, PodState};
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Port for other members in the chart's pods.
 const PEER_PORT: u16 = 2380;
+/// Port of their stores.
+const STORE_PORT: u16 = 20160;
+/// Time of a pod's permit to stop: twice its grace period.
+const PERMIT_TIME: Duration = Duration::from_secs(600);
 
 /// Flags of `kiva ctl upgrade pods`.
 #[derive(Debug, Args)]
@@ -130,10 +137,25 @@ async fn step(
     if let Some(name) = order::learner(&sets, &members) {
         return Err(CliError::refused(format!("member {name} does not vote")));
     }
-    match order::next(&sets, &members) {
-        Some(pod) => restart(pod).await,
-        None => Ok(RolloutStep::Done),
+    let Some(pod) = order::next(&sets, &members) else { return Ok(RolloutStep::Done) };
+    let target = if members.iter().any(|it| it.name == pod.name) {
+        StopTarget::MemberNamed(pod.name.clone())
+    } else {
+        StopTarget::StoreAt(format!("{}:{STORE_PORT}", pod.host))
+    };
+    // Kubernetes stops a pod even if its hook is refused, so the permit has to precede that.
+    let requester = random_seed();
+    match scheduler.change_permits(target.clone(), PERMIT_TIME, requester).await {
+        Ok(answer) => answer.obstacle.map_or(Ok(()), |it| Err(CliError::refused(it)))?,
+        Err(error) if drain::lacks_permits(&error) => return restart(pod).await,
+        Err(error) => return Err(error.into()),
     }
+    let restarted = restart(pod).await;
+    if restarted.is_err() {
+        // The pod would stay unready, and hold up the next attempt.
+        scheduler.change_permits(target, Duration::ZERO, requester).await?;
+    }
+    restarted
 }
 
 /// Adds one running pod that is no member, and returns its name.

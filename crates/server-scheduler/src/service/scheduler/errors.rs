@@ -51,10 +51,13 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::InvalidRule { .. }
         | RequestError::ChangeTooLarge { .. }
         | RequestError::InvalidStoreSettings { .. }
+        | RequestError::SharedAddress { .. }
+        | RequestError::CannotStop { .. }
         | RequestError::Malformed(_) => ErrorType::InvalidValue,
         RequestError::TaskNotFound { .. }
         | RequestError::RuleNotFound(_)
         | RequestError::KeyspaceNotFound(_)
+        | RequestError::NoSuchNodes(_)
         | RequestError::NoOperator(_) => ErrorType::EntryNotFound,
         // No error type is more specific than the text.
         RequestError::StoreNotFound(_)
