@@ -253,6 +253,12 @@ impl MemoryDisk {
         state.files.get_mut(number).expect("a name has its file").bad_sector = bytes;
     }
 
+    /// Returns true if a file has a [bad sector](Self::set_bad_sector).
+    pub fn has_bad_sector(&self, name: &FileName) -> bool {
+        let state = self.lock();
+        state.names.get(name).is_some_and(|it| !state.files[it].bad_sector.is_empty())
+    }
+
     /// Returns the counters since the disk was created.
     pub fn counters(&self) -> DiskCounters {
         self.lock().counters

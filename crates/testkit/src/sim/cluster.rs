@@ -48,6 +48,7 @@ mod maintenance;
 mod members;
 mod message;
 mod official_ports;
+mod operators;
 mod placement_changes;
 mod process;
 mod random_placement;
@@ -72,6 +73,7 @@ use kiva_control::gc::GcPort;
 
 pub use self::commands::CommandPlace;
 pub use self::config::{Incident, SimConfig};
+pub use self::maintenance::TroubleKind;
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
 pub use self::swarm_setup::simulate_swarm;
 
@@ -756,8 +758,16 @@ impl SystemUnderTest for SimCluster {
         self.config.has_maintenance
     }
 
-    fn stop_dispensable(&mut self, sim: &mut SimContext) -> Option<String> {
-        self.stop_by_status(sim)
+    fn ask_for_permits(&mut self, sim: &mut SimContext) {
+        self.start_operators(sim);
+    }
+
+    fn have_operators_finished(&self) -> bool {
+        self.maintenance.has_all_answers()
+    }
+
+    fn stop_permitted(&mut self, sim: &mut SimContext) -> Result<Vec<String>, String> {
+        self.stop_granted(sim)
     }
 
     fn restart_stopped(&mut self, sim: &mut SimContext) {

@@ -51,12 +51,11 @@ const LIVENESS_ROUNDS: u32 = 3;
 /// abandoned locks, and the backoff of TiKV's clients.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(25);
 
-/// Restarts by the operator, and the time in which they begin. A small group allows none.
-const RESTARTS: u32 = 4;
-const MAINTENANCE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Times that the operators ask for permits to stop.
+const MAINTENANCE_ROUNDS: u32 = 3;
 
-/// Interval at which the operator reads the status.
-const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+/// Time in which they have their answers: several of their own timeouts.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Context that all parts of a simulation share.
 pub struct SimContext {
@@ -109,12 +108,20 @@ pub trait SystemUnderTest {
         false
     }
 
-    /// Stops a node or a zone that the status calls dispensable, and returns its name.
-    fn stop_dispensable(&mut self, _sim: &mut SimContext) -> Option<String> {
-        None
+    /// Lets two operators ask for permits to stop, perhaps during some trouble.
+    fn ask_for_permits(&mut self, _sim: &mut SimContext) {}
+
+    /// Returns true when both have their answers.
+    fn have_operators_finished(&self) -> bool {
+        true
     }
 
-    /// Starts those nodes again. They may take long to catch up.
+    /// Stops all that was granted, and returns its names. Fails if the answers were wrong.
+    fn stop_permitted(&mut self, _sim: &mut SimContext) -> Result<Vec<String>, String> {
+        Ok(Vec::new())
+    }
+
+    /// Ends the trouble, and starts those nodes again. They may take long to catch up.
     fn restart_stopped(&mut self, _sim: &mut SimContext) {}
 
     /// Checks the invariants that hold at any time. Called after every step.
@@ -329,18 +336,21 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Stops nodes as soon as the status allows it, and checks that the probes end without them.
+    /// Stops nodes as soon as they have permits, and checks that the probes end without them.
     fn restart_nodes(&mut self) -> Result<(), RunFailure> {
-        let mut restarts = 0;
-        let give_up = self.sim.time.now() + MAINTENANCE_TIME_MAX;
-        while restarts < RESTARTS && self.sim.time.now() < give_up {
-            if let Some(name) = self.cluster.stop_dispensable(self.sim) {
-                self.run_probes(&format_args!("the status lets {name} stop"))?;
-                self.cluster.restart_stopped(self.sim);
-                restarts += 1;
+        for _ in 0..MAINTENANCE_ROUNDS {
+            self.cluster.ask_for_permits(self.sim);
+            let deadline = self.sim.time.now() + PERMIT_WAIT_MAX;
+            self.until(deadline, |run| run.cluster.have_operators_finished())?;
+            let names = self.cluster.stop_permitted(self.sim).map_err(RunFailure)?;
+            if !names.is_empty() {
+                let number = self.workload.probes();
+                let client = self.new_client(number);
+                let probe = self.workload.maintenance_probe(client);
+                self.sim.executor.start(Host::Client(number), "probe", probe);
+                self.run_probes(&format_args!("permits to stop {}", names.join(" and ")))?;
             }
-            let next = self.sim.time.now() + STATUS_INTERVAL;
-            self.until(next + PROBE_TIME_MAX, |run| run.sim.time.now() >= next)?;
+            self.cluster.restart_stopped(self.sim);
         }
         self.inject(&Fault::RecoverAll);
         Ok(())

@@ -174,6 +174,11 @@ impl Workload for Swarm {
         })
     }
 
+    fn maintenance_probe(&self, client: WorkloadClient) -> ClientTask {
+        let mut client = SwarmClient::new(client, &self.shared);
+        Box::pin(async move { client.probe_backup().await })
+    }
+
     fn commit_log(&self) -> Option<CommitLog> {
         Some(self.shared.log.clone())
     }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use kiva_etcd::flaw::EtcdFlaw;
 use kiva_testkit::seeded_bug::SeededBug;
 use kiva_testkit::sim::cluster::WorkloadKind::{self, *};
-use kiva_testkit::sim::cluster::{Incident, SimConfig, simulate_clients, simulate_swarm};
+use kiva_testkit::sim::cluster::{
+    Incident, SimConfig, TroubleKind, simulate_clients, simulate_swarm,
+};
 use kiva_testkit::sim::faults::FaultTiming;
 use kiva_testkit::sim::{
     EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
@@ -26,6 +28,9 @@ struct Narrowed(WorkloadKind, FaultProfile, fn(&mut SimConfig));
 
 /// `swarm` with just these features.
 struct SwarmOf(&'static [SwarmFeature]);
+
+/// `swarm` with restarts, these further features, and this trouble in every round.
+struct Restarts(&'static [SwarmFeature], TroubleKind);
 
 /// Returns true if one of the first seeds shows the bug.
 fn is_found(
@@ -58,6 +63,19 @@ impl<F: SeededBug> Witness<F> for SwarmOf {
         is_found(&bug, |seed, plant| {
             let features = SwarmFeatures::of_seed(seed).only(self.0);
             simulate_swarm(seed, &features, Duration::from_secs(1), &EventTrace::disabled(), plant)
+        })
+    }
+}
+
+impl<F: SeededBug> Witness<F> for Restarts {
+    fn finds(self, bug: F) -> bool {
+        is_found(&bug, |seed, plant| {
+            let features = SwarmFeatures::of_seed(seed).only(&[SwarmFeature::Maintenance]);
+            let trace = EventTrace::disabled();
+            simulate_swarm(seed, &features.with(self.0), Duration::from_secs(1), &trace, |config| {
+                config.only_trouble = Some(self.1);
+                plant(config);
+            })
         })
     }
 }
@@ -149,6 +167,10 @@ kiva_testkit::witnesses! {
         Narrowed(Register, calm(), |config| config.api = kiva_kv::ApiVersion::V2),
     StoreFlaw::StreamStaysOnOldMember => Narrowed(Operations, calm(), deposed_scheduler),
     StoreFlaw::NoHandover => SwarmOf(&[SwarmFeature::GoClient, SwarmFeature::RustClient]),
+    SchedulerFlaw::PresentVotersExcuse => Restarts(&[SwarmFeature::Moves], TroubleKind::LostDisk),
+    SchedulerFlaw::IdleLinksIgnored => Restarts(&[], TroubleKind::Cut),
+    SchedulerFlaw::NewestStoreOwnsAddress => Restarts(&[], TroubleKind::ReusedAddress),
+    SchedulerFlaw::PermitsDecidedApart => Restarts(&[SwarmFeature::Members], TroubleKind::Calm),
     SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
     SchedulerFlaw::DiscoveryBeforeIdentity =>
         Narrowed(Members, calm(), |config| only(config, Incident::LostDirectory)),

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kiva_api::placement::{ClusterNode, StopTarget};
 use kiva_base::{Clock, StoreId};
+use kiva_control::drain::{Drain, DrainError};
 use kiva_control::recovery::{StoreRecovery, StoreRecoveryError};
 use kiva_raftlog::Log;
 use kiva_scheduler::StoreState;
@@ -272,17 +274,25 @@ impl Administrator {
         let host = self.hosts[0];
         self.begin("drains", &[host]);
         let store = self.with(move |it| it.machine(host).dir.id).await;
-        let drained = self.with(move |it| it.scheduler.leader.drain_store(store.get(), DRAIN_TIME));
-        drained.await.expect("the store of a healthy cluster is registered");
-        self.expect(REPAIR_TIME_MAX, move |it| match it.scheduler.leader.leader_count(store) {
-            0 => Ok(()),
-            leaders => Err(format!("drained store {store} leads {leaders} regions")),
-        })
-        .await;
+        let node = ClusterNode::Store(store);
+        let target = StopTarget::Nodes(vec![node]);
+        let drain = Drain { target, time: DRAIN_TIME, timeout: REPAIR_TIME_MAX };
+        let scheduler = self.ports.clone().connect().scheduler();
+        let ask = |target, time| scheduler.change_permits(target, time, 1);
+        loop {
+            let is_calm = self.with(|it| it.config.is_calm || it.have_faults_ended).await;
+            match drain.run(&self.ports.clock, ask, drop).await {
+                Ok(_) => break,
+                Err(DrainError::GaveUp(answer)) if is_calm => {
+                    self.with(move |it| it.invariants.fail(format!("no drain: {answer:?}"))).await;
+                }
+                Err(_) => self.ports.clock.sleep(POLL_INTERVAL).await,
+            }
+        }
         self.start(&[host]).await;
         self.expect(REPAIR_TIME_MAX, move |it| {
-            if it.scheduler.leader.is_draining(store) {
-                return Err(format!("store {store} is still drained after its restart"));
+            if it.scheduler.leader.permits().held().contains_key(&node) {
+                return Err(format!("store {store} still has its permit after its restart"));
             }
             Ok(())
         })

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
+use kiva_api::placement::{PermitAnswer, StopTarget};
 use kiva_api::store::{
     ChangePage, ExtensionReply, ExtensionRequest, FindQuietRanges, KeyResult, KvReply, KvRequest,
     LargeTxnStatus, RangeChanges, RawSnapshotCall, RawSnapshotReply, ScanChanges,
@@ -28,6 +29,7 @@ use kiva_scheduler::{Error as SchedulerError, Keyspace, RegionHeartbeat, Schedul
 use super::handle::ClusterHandle;
 use super::keys;
 use super::message::{OpaqueBytes, RequestBody, StoreReply, StoreRequest};
+use super::operators::ConcurrentPool;
 use super::scheduler::{CLUSTER_ID, SimLeader};
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
@@ -418,6 +420,18 @@ impl SchedulerPort for SimPorts {
 
     fn region_by_key(&self, key: Bytes) -> SchedulerFuture<Option<RegionInfo>> {
         self.call_scheduler(async move |it| Ok(it.scheduler.region_by_key(&key)?.map(region_info)))
+    }
+
+    fn change_permits(
+        &self,
+        target: StopTarget,
+        time: Duration,
+        requester: u64,
+    ) -> SchedulerFuture<PermitAnswer> {
+        let pool = ConcurrentPool(self.clone());
+        self.call_scheduler(async move |it| {
+            it.view().change_permits(&target, time, requester, &pool).await
+        })
     }
 
     fn region_by_id(&self, id: RegionId) -> SchedulerFuture<Option<RegionInfo>> {

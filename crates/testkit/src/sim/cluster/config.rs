@@ -58,6 +58,8 @@ pub struct SimConfig {
     pub applies_separately: bool,
     /// True if an operator restarts nodes by the status, after the faults.
     pub has_maintenance: bool,
+    /// The only fault during those restarts, if any.
+    pub only_trouble: Option<super::TroubleKind>,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
     /// Lowest limit of flow control in bytes per second: by default a few of the simulated writes.
@@ -182,6 +184,7 @@ impl SimConfig {
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
             has_maintenance: false,
+            only_trouble: None,
             tree: None,
             write_rate_min: 500,
             flips_bits: false,

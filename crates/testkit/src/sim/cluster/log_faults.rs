@@ -16,7 +16,7 @@ use kiva_raftstore::meta::load_apply_state;
 
 use super::SimCluster;
 use super::machine::Machine;
-use crate::sim::{Fault, SimContext, StopMode, SystemUnderTest};
+use crate::sim::{Fault, Host, SimContext, StopMode, SystemUnderTest};
 
 /// Places that have been damaged.
 #[derive(Default)]
@@ -96,6 +96,24 @@ impl SimCluster {
             self.inject(&Fault::StopProcess(host, StopMode::Killed), sim);
             self.inject(&Fault::StartProcess(host), sim);
         }
+    }
+
+    /// Takes back a bad sector that a recycled segment has brought to the end of a log, where it
+    /// prevents the start. Returns true if there may have been one.
+    pub(super) fn mend_recycled_sectors(&mut self, host: Host) -> bool {
+        let position = Self::position(host);
+        let disk = &self.machines[position].dir.log_disk;
+        let hit = self.log_damage.segments.iter().filter(|it| it.0 == position);
+        let hit = Vec::from_iter(hit.map(|it| file_name(it.1)));
+        if hit.is_empty() {
+            return false;
+        }
+        let mut names = disk.list().unwrap_or_default();
+        names.retain(|name| !hit.contains(name) && disk.has_bad_sector(name));
+        for name in &names {
+            disk.set_bad_sector(name, 0..0);
+        }
+        !names.is_empty()
     }
 
     /// Flips these bits back.

@@ -32,7 +32,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 
-use super::scheduler_member::{MemberScheduler, UnreachableMembers};
+use super::scheduler_member::{MemberLinks, MemberScheduler};
 use crate::sim::SimSpawner;
 
 /// Shortest interval of GC rounds.
@@ -72,7 +72,7 @@ impl LoneMemberHost {
             engine.clone(),
             MemberLogFacts::read(&log, None),
             self.clock.clone(),
-            Arc::new(UnreachableMembers),
+            Arc::new(MemberLinks::default()),
         );
         let member = member.expect("the memory engine does not fail");
         let cluster = ClusterId::new(cluster).expect("not zero");

@@ -17,6 +17,7 @@ use kiva_base::{Clock, Epoch, KeyRange, Moment, Region, Timestamp};
 use kiva_control::answers::{HeartbeatStream, LeaderAnswers};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::member::MemberConfig;
+use kiva_control::status::LeaderView;
 use kiva_control::wire::{report_to_wire, step_from_wire};
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 use kiva_scheduler::config::Task;
@@ -111,6 +112,14 @@ impl SimLeader {
         self.replica.clone().drive(call(self))
     }
 
+    pub(super) fn view(&self) -> LeaderView {
+        let members = self.scheduler.node_conditions().into_iter();
+        let own = members.filter(|(_, it)| it.report.is_leader).map(|(node, _)| node.id()).next();
+        // A member reports to itself as soon as it leads.
+        let leader = own.unwrap_or_else(|| self.scheduler.members()[0].id);
+        LeaderView { scheduler: self.scheduler.clone(), leader }
+    }
+
     /// Allocates timestamps for a store or a client, and returns the last one.
     pub(super) async fn timestamps(self, count: u32) -> Result<Timestamp, Error> {
         let last = self.scheduler.timestamps(count).await?;
@@ -125,7 +134,8 @@ impl SimScheduler {
         let clock = sim.time.clock();
         clock.make_coarse(config.scheduler_clock_step);
         // In the other workloads the bugs are meant for the members on the stores.
-        let has_flaws = config.scheduler_places || config.version_lifetime.is_some();
+        let has_flaws =
+            config.scheduler_places || config.version_lifetime.is_some() || config.has_maintenance;
         let flaws = if has_flaws { config.scheduler_flaws } else { SchedulerFlaws::NONE };
         let settings = RequestedSettings {
             api_version: Some(config.api),

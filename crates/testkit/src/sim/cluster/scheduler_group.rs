@@ -27,6 +27,7 @@ impl SimCluster {
             scheduler_flaws: self.config.scheduler_flaws,
             request_delays: Probability::NEVER,
             is_overloaded: false,
+            has_maintenance: self.config.has_maintenance,
             damages_logs: self.config.damages_logs,
             ..SimConfig::random(&sim.rng.stream("members"))
         };

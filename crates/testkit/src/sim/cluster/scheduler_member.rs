@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kiva_api::placement::VersionReport;
+use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::{
     Clock, ClusterId, Epoch, IgnorePoison, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region,
     RegionId, StoreId, Timestamp,
@@ -30,9 +30,11 @@ use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::{ClusterMeta, StateCommand};
 use kiva_scheduler::{ClusterSettings, Error, JoinRequest, Member, RegionHeartbeat, Store};
 
-use super::SimConfig;
+use super::client_ports::SimPorts;
 use super::lone_member::GC_INTERVAL;
+use super::maintenance::zone_of;
 use super::message::StoreReply;
+use super::{SimCluster, SimConfig};
 use crate::sim::{Host, SimSpawner};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
 
@@ -64,11 +66,13 @@ impl BlockingPool for SlowPool {
     }
 }
 
-/// Connections of a member that exchanges only Raft messages with the others.
-pub(super) struct UnreachableMembers;
+/// Connections of a member that exchanges only Raft messages with the others, and with these ports
+/// its reports too.
+#[derive(Default)]
+pub(super) struct MemberLinks(pub(super) Option<SimPorts>);
 
 #[async_trait]
-impl MemberCalls for UnreachableMembers {
+impl MemberCalls for MemberLinks {
     async fn introduce(&self, _: &str) -> Result<Introduction, EnrolError> {
         Err(EnrolError::Failed("no answer".into()))
     }
@@ -89,11 +93,19 @@ impl MemberCalls for UnreachableMembers {
     async fn report(
         &self,
         _: &str,
-        _: StoreIdent,
-        _: VersionReport,
-        _: NodeReport,
+        sender: StoreIdent,
+        versions: VersionReport,
+        report: NodeReport,
     ) -> Option<NodeVerdict> {
-        None
+        let SimPorts { host, handle, clock, .. } = self.0.clone()?;
+        clock.sleep(handle.run(|it, _| it.rpc_net.stream_delay()).await).await;
+        let serve = move |group: &mut SimCluster, _: &mut _| {
+            let reached =
+                group.machines.iter().filter(|it| !group.raft_net.is_blocked(host, it.host));
+            let leader = reached.filter_map(|it| it.running()?.scheduler.if_leader()).next()?;
+            leader.report_node(ClusterNode::Member(sender.store), versions, report).ok()
+        };
+        handle.run(serve).await
     }
 }
 
@@ -119,19 +131,20 @@ pub(super) fn member_config(host: Host, flaws: SchedulerFlaws) -> MemberConfig {
 
 /// Starts a scheduler member that runs until its process ends.
 pub(super) fn start_member(
-    spawner: &SimSpawner,
+    ports: &SimPorts,
     router: &Router,
     clock: Arc<dyn Clock>,
     config: &SimConfig,
     gc: Option<Arc<dyn GcPort>>,
 ) -> MemberScheduler {
     let store = router.store();
+    let spawner = &ports.spawner;
     let member = MemberBootstrap::new(
         member_config(Host::Store(store), config.scheduler_flaws),
         router.engine().clone(),
         MemberLogFacts::default(),
         clock.clone(),
-        Arc::new(UnreachableMembers),
+        Arc::new(MemberLinks(config.has_maintenance.then(|| ports.clone()))),
     );
     let member = member.expect("the engine does not fail");
     let ident = StoreIdent { cluster: CLUSTER, store, api: ClusterSettings::default().api_version };
@@ -141,8 +154,12 @@ pub(super) fn start_member(
         pool: Arc::new(SlowPool(spawner.clone(), clock)),
         gc,
     };
-    let options =
-        MemberOptions { gc_interval: GC_INTERVAL, has_etcd: false, ..MemberOptions::default() };
+    let options = MemberOptions {
+        gc_interval: GC_INTERVAL,
+        has_etcd: false,
+        zone: Some(zone_of(store).into()),
+        ..MemberOptions::default()
+    };
     let scheduler = MemberScheduler::default();
     let agent = member::open(member, ident, ports, options);
     spawner.start("scheduler member", scheduler.clone().run_forever(agent));

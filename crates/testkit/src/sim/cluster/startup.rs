@@ -83,7 +83,12 @@ impl SimCluster {
         let may_be_damaged = self.log_damage.has_happened();
         let machine = self.machine(host);
         machine.dir.log_disk.set_cache_cold(is_cold);
-        let opened = Log::open(Arc::new(machine.dir.log_disk.clone()), options)?;
+        let disk = Arc::new(machine.dir.log_disk.clone());
+        let opened = match Log::open(disk.clone(), options) {
+            Err(_) if self.mend_recycled_sectors(host) => Log::open(disk, options)?,
+            opened => opened?,
+        };
+        let machine = self.machine(host);
         if !opened.damage.is_empty() && !may_be_damaged || !opened.unreadable.is_empty() {
             return Err("the log is damaged without a disk fault".into());
         }
@@ -247,7 +252,7 @@ impl SimCluster {
         self.invariants.on_start(id, process.store.statuses());
         if config.hosts_scheduler {
             process.scheduler = scheduler_member::start_member(
-                &spawner,
+                ports,
                 &process.router,
                 clock.clone(),
                 config,

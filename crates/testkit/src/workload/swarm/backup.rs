@@ -92,6 +92,21 @@ impl SwarmClient {
         }
     }
 
+    /// Completes a full backup in a location of its own, while some node is away.
+    pub(super) async fn probe_backup(&mut self) {
+        while self.has(Backups) {
+            let location = BackupLocation::in_memory();
+            // Another series, because all locations in memory share the names of their barriers.
+            let range = KeyRange::prefix(&PREFIX[..PREFIX.len() - 1]);
+            let base =
+                BackupBase::Full(BackupScope { kinds: ScopeKinds::Txn, keyspace: None, range });
+            match async { create(&self.job(&location).await?, base).await }.await {
+                Ok(()) => return,
+                Err(error) => self.on_backup_error(&error).await,
+            }
+        }
+    }
+
     /// Checks that the log has everything, once the last change has ended.
     pub(super) async fn restore_at_last(&mut self) -> Result<(), BackupError> {
         let location = self.shared.backup_location.clone();
