@@ -65,8 +65,12 @@ def components(pods):
 def install(release, chart=CHART):
     run(f"helm lint --strict {release.flags()}")
     rendered = run(f"helm template {release.name} {release.flags()}")
+    assert rendered.count("\nkind: Job\n") == 1
     run("kubectl create --dry-run=server --validate=strict -f -", input=rendered)
     release.helm("install", chart=chart)
+    if release.values.get("waitForPods"):
+        pods = release.pods("member") + release.pods("store")
+        assert [pod.is_ready for pod in pods] == [True] * 6
     release.wait_until_ready(3, 0 if release.mode == "etcd" else 3)
     eventually(lambda: release.ctl("upgrade check"))
     eventually(release.write)
@@ -74,6 +78,7 @@ def install(release, chart=CHART):
 
 def install_in_zones(release):
     release.values |= {"stores.replicas": 0, "members.requireZones": "true", **ONE_STORE_PER_ZONE}
+    release.values["waitForPods"] = "true"
     install(release)
     assert sorted(pod.spec["nodeName"][0] for pod in release.pods("member")) == ZONES
     check_zones(release)

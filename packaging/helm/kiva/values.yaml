@@ -22,6 +22,8 @@ zoneKey: topology.kubernetes.io/zone
 minReadySeconds: 10
 # Longest wait for that. Then the upgrade fails, and restarts no further pod.
 restartTimeoutSeconds: 900
+# Makes `helm install` wait until the cluster is ready. Helm's own `--wait` does not see these pods.
+waitForPods: false
 
 # Members of the scheduler, or of `kiva etcd`.
 members:

@@ -36,8 +36,16 @@ subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Releas
 
 {{- /* A recovery waits only for its pods to stop, and a restore for all to be ready. */}}
 {{- $order := $stopped | default $sets }}
-{{- $forward := empty (.Values.restore).from | ternary "post-upgrade" "post-install" }}
-{{- range $event, $order := dict $forward $order "post-rollback" (reverse $order) }}
+{{- $forward := "post-upgrade" }}
+{{- if .Values.waitForPods }}{{ $forward = "post-install,post-upgrade" }}{{ end }}
+{{- if (.Values.restore).from }}{{ $forward = "post-install" }}{{ end }}
+{{- /* Argo CD would run Helm's hook only once all pods are ready, so never for a broken one. */}}
+{{- $jobs := list (dict "helm" $forward "argo" "Sync" "order" $order) }}
+{{- /* Only an API server lists kinds. So `helm template`, which has no rollback, gives one job. */}}
+{{- if .Capabilities.APIVersions.Has "batch/v1/Job" }}
+{{- $jobs = prepend $jobs (dict "helm" "post-rollback" "argo" "Skip" "order" (reverse $order)) }}
+{{- end }}
+{{- range $job := $jobs }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -45,7 +53,9 @@ metadata:
   # One name for both orders, so that each job ends an earlier one that still runs.
   name: {{ $name }}
   labels: {{- include "kiva.labels" $ | nindent 4 }}
-  annotations: {helm.sh/hook: {{ $event }}}
+  annotations:
+    helm.sh/hook: {{ $job.helm }}
+    argocd.argoproj.io/hook: {{ $job.argo }}
 spec:
   backoffLimit: 0
   template:
@@ -69,7 +79,7 @@ spec:
             {{- if eq $.Values.mode "etcd" }}
             - --add-members
             {{- end }}
-            {{- toYaml $order | nindent 12 }}
+            {{- toYaml $job.order | nindent 12 }}
           resources: {requests: {cpu: 50m}, limits: {memory: 512Mi}}
           volumeMounts: {{- include "kiva.tlsMount" $ | nindent 12 }}
 {{- end }}

@@ -72,6 +72,10 @@ spec:
         - topologyKey: {{ include "kiva.zoneKey" $ | quote }}
           maxSkew: 1
           whenUnsatisfiable: {{ empty $values.requireZones | ternary "ScheduleAnyway" "DoNotSchedule" }}
+          {{- if $values.requireZones }}
+          # Otherwise two zones would do, and the volumes would keep two members in one for good.
+          minDomains: 3
+          {{- end }}
           labelSelector: {matchLabels: {{ $labels }}}
       {{- end }}
       volumes:
@@ -101,7 +105,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [kiva, ctl, {{ include "kiva.schedulers" $ | quote }}, store, drain]
+                command: [kiva, ctl, {{ include "kiva.schedulers" $ | quote }}, store, drain, --timeout=240]
           {{- end }}
           args:
             {{- include (print "kiva.args." $server) $ | nindent 12 }}
