@@ -11,6 +11,7 @@ import random
 import shutil
 import signal
 import string
+import subprocess
 import sys
 import tempfile
 import time
@@ -23,9 +24,11 @@ from zones import (
     HOSTS,
     KIVA,
     MEMBERS,
+    ZONES,
     Calls,
     Zones,
     ctl,
+    cut,
     fetch,
     is_ready,
     shell,
@@ -48,6 +51,7 @@ ELECTION_TIMEOUT_MS = 500
 PAUSE_MS_MIN = 250
 # By then client-go dials a store only every three seconds.
 LONG_DOWNTIME_SECONDS = 11
+HEARTBEAT_SECONDS = 10
 
 
 def show(subject: str, figure: object, target: object) -> None:
@@ -73,11 +77,40 @@ def groups_led_by(member: int) -> int:
     return fetch(f"127.0.0.{member}:2379/metrics").count("_is_leader 1\n")
 
 
+def try_drain(kind: str, host: int) -> subprocess.CompletedProcess[str]:
+    return try_ctl(kind, "drain", f"127.0.0.{host}:20160" if kind == "store" else host)
+
+
 def stop_by_the_manual(zones: Zones, kind: str, host: int) -> None:
-    zones.wait_for("the check", lambda: ctl("upgrade", "check"))
-    if kind == "store":
-        ctl("store", "drain", store_of(host)["id"])
+    zones.wait_for("a permit", lambda: try_drain(kind, host).returncode == 0)
     zones.stop(f"{kind}-{host}")
+
+
+def start_writers(zones: Zones) -> dict[str, int]:
+    """Starts all clients, and returns the numbers of their calls so far."""
+    for name, command in WRITERS.items():
+        zones.start(name, *command, MEMBERS)
+    bench = "bench --json --workload txn-commit --clients 2 --rate 50 --seconds 1200 --timeout 60"
+    zones.start("kiva", KIVA, *bench.split(), "--warmup=0", "--schedulers", MEMBERS)
+    return {name: len(zones.calls(name).durations_ms) for name in WRITERS}
+
+
+def failed_calls(zones: Zones, first: dict[str, int]) -> int:
+    """Prints the figures of all clients since `start_writers`."""
+    zones.stop("kiva")
+    summary = json.loads([line for line in zones.lines("kiva") if line.startswith("{")][-1])
+    failed: int = summary["errors"]
+    show("kiva: failed calls", f"{failed}/{summary['operations']}", 0)
+    show("kiva: longest call, ms", round(summary["max_us"] / 1000), ELECTION_TIMEOUT_MS)
+    for name in WRITERS:
+        failed += show_calls(name, zones.calls(name, first[name]))
+    return failed
+
+
+def start_again(zones: Zones, kind: str, host: int) -> None:
+    zones.start(f"{kind}-{host}")
+    port = 20180 if kind == "store" else 2379
+    zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:{port}"))
 
 
 def rolling_restart(zones: Zones) -> bool:
@@ -86,26 +119,82 @@ def rolling_restart(zones: Zones) -> bool:
     slow_down(3)
     stop_by_the_manual(zones, "store", 3)
     zones.fill("abcd", 24)
-    for name, command in WRITERS.items():
-        zones.start(name, *command, MEMBERS)
-    bench = "bench --json --workload txn-commit --clients 2 --rate 50 --seconds 1200 --timeout 60"
-    zones.start("kiva", KIVA, *bench.split(), "--warmup=0", "--schedulers", MEMBERS)
-    first = {name: len(zones.calls(name).durations_ms) for name in WRITERS}
-    zones.start("store-3")
-    zones.wait_for("readiness", lambda: is_ready("127.0.0.3:20180"))
-    for kind, port in [("store", 20180), ("member", 2379)]:
-        for host in HOSTS:
+    first = start_writers(zones)
+    start_again(zones, "store", 3)
+    for kind, host in product(["store", "member"], HOSTS):
+        stop_by_the_manual(zones, kind, host)
+        start_again(zones, kind, host)
+    return failed_calls(zones, first) == 0
+
+
+def two_operators(zones: Zones) -> bool:
+    """An operator for each zone restarts it as a whole, then by node, all at the same time."""
+    zones.start_cluster("bcdz")
+    first = start_writers(zones)
+
+    def restart_zone(host: int) -> None:
+        zones.wait_for("permits", lambda: ctl("zone", "drain", ZONES[host]))
+        for kind in ["store", "member"]:
+            zones.stop(f"{kind}-{host}")
+        for kind in ["member", "store"]:
+            start_again(zones, kind, host)
+
+    def restart_nodes(host: int) -> None:
+        for kind in ["store", "member"]:
             stop_by_the_manual(zones, kind, host)
-            zones.start(f"{kind}-{host}")
-            zones.wait_for("readiness", partial(is_ready, f"127.0.0.{host}:{port}"))
-    zones.stop("kiva")
-    summary = json.loads([line for line in zones.lines("kiva") if line.startswith("{")][-1])
-    failed: int = summary["errors"]
-    show("kiva: failed calls", f"{failed}/{summary['operations']}", 0)
-    show("kiva: longest call, ms", round(summary["max_us"] / 1000), ELECTION_TIMEOUT_MS)
-    for name in WRITERS:
-        failed += show_calls(name, zones.calls(name, first[name]))
-    return failed == 0
+            start_again(zones, kind, host)
+
+    for restart in [restart_zone, restart_nodes]:
+        with ThreadPoolExecutor() as operators:
+            list(operators.map(restart, HOSTS))
+    return failed_calls(zones, first) == 0
+
+
+def repair(zones: Zones) -> bool:
+    """A store returns from an older copy, behind a slow link, while another is to restart."""
+    zones.start_cluster("bcdz")
+    stop_by_the_manual(zones, "store", 3)
+    shutil.copytree(zones.directory / "store-3", zones.directory / "older")
+    start_again(zones, "store", 3)
+    zones.fill("abcd", 12)
+    first = start_writers(zones)
+    # The scheduler learns of the longer log with the next heartbeat.
+    time.sleep(HEARTBEAT_SECONDS + 1)
+    stop_by_the_manual(zones, "store", 3)
+    ctl("store", "drain", "127.0.0.3:20160", "--cancel")
+    shutil.rmtree(zones.directory / "store-3")
+    (zones.directory / "older").rename(zones.directory / "store-3")
+    slow_down(3)
+    zones.start("store-3")
+    stop_by_the_manual(zones, "store", 1)
+    # Long enough for calls to fail, if the regions had no majority.
+    time.sleep(LONG_DOWNTIME_SECONDS)
+    start_again(zones, "store", 1)
+    was_repaired = any(it["kind"] == "log_changed" for it in ctl("events", "--limit=1000"))
+    show("the copy was recognised", was_repaired, True)
+    return failed_calls(zones, first) == 0 and was_repaired
+
+
+def cut_followers(zones: Zones) -> bool:
+    """Zone a leads, and a firewall closes the idle paths between the others."""
+    zones.start_cluster("bcdz")
+    ctl("config", "set", "leader-zones", "a")
+    zones.wait_for("the leaders", lambda: leads_all(1) and groups_led_by(1) == 2)
+    first = start_writers(zones)
+    cut(2, 3)
+
+    def broken_links() -> int:
+        status = json.loads(try_ctl("status").stdout)
+        return sum(it["name"] == "link_broken" for it in status["messages"])
+
+    zones.wait_for("both warnings", lambda: broken_links() == 2)
+    refusals = sum("the link between" in try_drain(it, 1).stderr for it in ["store", "member"])
+    show("refused stops in zone a", refusals, 2)
+    shell("nft flush ruleset")
+    for kind in ["store", "member"]:
+        stop_by_the_manual(zones, kind, 1)
+        start_again(zones, kind, 1)
+    return failed_calls(zones, first) == 0 and refusals == 2
 
 
 def undrained_restarts(zones: Zones) -> bool:
@@ -273,6 +362,9 @@ def freed_disk(zones: Zones) -> bool:
 def main() -> None:
     scenarios = [
         rolling_restart,
+        two_operators,
+        repair,
+        cut_followers,
         undrained_restarts,
         scheduler_restarts,
         flapping_zone,

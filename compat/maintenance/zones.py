@@ -40,6 +40,14 @@ def slow_down(host: int) -> None:
     shell(f"tc filter add dev lo parent 1: protocol ip u32 match ip dst 127.0.0.{host} flowid 1:1")
 
 
+def cut(one: int, other: int) -> None:
+    """Drops all packets between the servers of two hosts. Those of clients come from host 1."""
+    shell("nft add table ip cuts")
+    shell("nft add chain ip cuts input { type filter hook input priority 0 ; }")
+    for source, target in [(one, other), (other, one)]:
+        shell(f"nft add rule ip cuts input ip saddr 127.0.0.{source} ip daddr 127.0.0.{target} drop")
+
+
 def fetch(place: str) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with opener.open(f"http://{place}", timeout=10) as response:
@@ -72,6 +80,12 @@ class Zones(Processes):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.commands: dict[str, list[str]] = {}
+        self.preload = directory / "source_address.so"
+        source = Path(__file__).with_name("source_address.c")
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", self.preload, source], check=True)
+
+    def kiva_on(self, host: int) -> list[str]:
+        return ["env", f"LD_PRELOAD={self.preload}", f"SOURCE_ADDRESS=127.0.0.{host}", KIVA]
 
     def start(self, name: str, *command: str) -> None:
         """Starts a process; without a command, as before."""
@@ -87,7 +101,7 @@ class Zones(Processes):
             f"store --data-dir store-{host} --schedulers {MEMBERS} --labels zone={ZONES[host]} "
             f"--addr 127.0.0.{host}:20160 --status-addr 127.0.0.{host}:20180"
         )
-        self.start(f"store-{host}", KIVA, *flags.split())
+        self.start(f"store-{host}", *self.kiva_on(host), *flags.split())
 
     def start_cluster(self, boundaries: str) -> None:
         """Starts a member and a store in each zone, with a region from each of these letters."""
@@ -98,7 +112,7 @@ class Zones(Processes):
                 f"--addr 127.0.0.{host}:2379 --peer-addr 127.0.0.{host}:2380 "
                 f"--location-labels zone --initial-cluster {initial}"
             )
-            self.start(f"member-{host}", KIVA, *flags.split())
+            self.start(f"member-{host}", *self.kiva_on(host), *flags.split())
             self.start_store(host)
         self.wait_for("three zones", lambda: "whole zone, and" in ctl("status")[0]["summary"])
         for key in boundaries:
