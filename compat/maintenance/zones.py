@@ -45,7 +45,8 @@ def cut(one: int, other: int) -> None:
     shell("nft add table ip cuts")
     shell("nft add chain ip cuts input { type filter hook input priority 0 ; }")
     for source, target in [(one, other), (other, one)]:
-        shell(f"nft add rule ip cuts input ip saddr 127.0.0.{source} ip daddr 127.0.0.{target} drop")
+        ends = f"ip saddr 127.0.0.{source} ip daddr 127.0.0.{target}"
+        shell(f"nft add rule ip cuts input {ends} drop")
 
 
 def fetch(place: str) -> str:
