@@ -187,8 +187,6 @@ impl SimCluster {
             .placement
             .records()
             .any(|record| record.region.peers.iter().any(|it| Host::Store(it.store) == leader));
-        // A region that could get its third voter only on a dead store would merely be warned of.
-        let has_all_voters = self.placement.records().all(|it| it.membership.voters().len() >= 3);
         let kinds = [Calm, Cut, Cut, FullDisk, LostDisk, LostDisk, ReusedAddress, Failover];
         match self.config.only_trouble.unwrap_or(kinds[self.rng.index(kinds.len())]) {
             Cut if has_probes && self.can_spare(&[one], None) => {
@@ -208,7 +206,7 @@ impl SimCluster {
                 Trouble::LostDisk
             }
             Failover => Trouble::Failover,
-            ReusedAddress if has_peers && has_all_voters && self.can_spare(&[one], None) => {
+            ReusedAddress if has_peers && self.can_spare(&[one], None) => {
                 self.count("reused addresses during maintenance", 1);
                 self.inject_into(one, &Fault::StopProcess(one, StopMode::PowerLoss), sim);
                 Trouble::ReusedAddress(one)
@@ -258,7 +256,16 @@ impl SimCluster {
         let mut refusals = Vec::new();
         for (target, answer) in std::mem::take(&mut self.maintenance.answers) {
             match answer {
-                Ok(hosts) => {
+                Ok(mut hosts) => {
+                    // A failover may have restarted a member, which uses its permit up.
+                    hosts.retain(|host| match (*host, self.maintenance.trouble) {
+                        (Host::Scheduler(id), Trouble::Failover) => {
+                            StoreId::new(id).is_some_and(|id| {
+                                self.scheduler.leader.is_draining(ClusterNode::Member(id))
+                            })
+                        }
+                        _ => true,
+                    });
                     let is_zone = matches!(target, StopTarget::Zone(_));
                     self.count(if is_zone { "stopped zones" } else { "stopped nodes" }, 1);
                     self.maintenance.stopped.extend(hosts);

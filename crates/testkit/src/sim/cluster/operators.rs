@@ -8,9 +8,8 @@ use kiva_api::placement::{ClusterNode, StopTarget};
 use kiva_base::{Clock, StoreId, ZONE_LABEL};
 use kiva_control::drain::{Drain, DrainError};
 use kiva_kv::BlockingPool;
-use kiva_scheduler::cluster::StoreHealth;
 use kiva_scheduler::config::Task;
-use kiva_scheduler::{Error, Scheduler, Store, StoreSettings};
+use kiva_scheduler::{Error, ScheduleConfig, Scheduler, Store, StoreSettings};
 
 use super::SimCluster;
 use super::client_ports::SimPorts;
@@ -66,7 +65,6 @@ impl SimCluster {
             ports.clock.sleep(delay).await;
             // The workload's random placement moves leaders otherwise, and knows of no drain.
             insist(&ports, |it| async move { prepare(&it).await }).await;
-            await_heartbeats(&ports, reuse.as_ref().map(|it| it.away)).await;
             let mut original = None;
             if let Some(AddressReuse { taker, away }) = reuse {
                 let find = |id: StoreId| {
@@ -121,18 +119,9 @@ async fn prepare(scheduler: &Scheduler) -> Result<(), Error> {
         let settings = StoreSettings { labels, ..view.settings };
         scheduler.put_store_settings(view.store.id.get(), settings).await?;
     }
+    // A region does not wait for a store that is down for good, which takes only seconds here.
+    scheduler.update_config(|it| it.store_down = ScheduleConfig::default().store_down).await?;
     scheduler.pause_task(Task::Leaders.name(), false).await
-}
-
-/// Waits until no store counts as down for good, which takes only seconds here, except for one.
-async fn await_heartbeats(ports: &SimPorts, away: Option<StoreId>) {
-    let is_any_down = move |it: Scheduler| async move {
-        let stores = it.cluster_view().stores;
-        Ok(stores.iter().any(|(id, it)| Some(*id) != away && it.health == StoreHealth::Down))
-    };
-    while insist(ports, is_any_down).await {
-        ports.clock.sleep(RETRY_PAUSE).await;
-    }
 }
 
 async fn register(ports: &SimPorts, store: Store) {
