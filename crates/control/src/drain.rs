@@ -38,14 +38,22 @@ impl Drain {
         ask: impl Fn(StopTarget, Duration) -> F,
         mut on_leaders: impl FnMut(u64),
     ) -> Result<PermitAnswer, DrainError<E>> {
+        let mut target = self.target.clone();
+        let mut zone_warnings = None;
         let mut taken = Vec::<ClusterNode>::new();
         let mut fewest = u64::MAX;
         let mut give_up = clock.now() + self.timeout;
         let failure = loop {
-            let answer = match ask(self.target.clone(), self.time).await {
+            let mut answer = match ask(target.clone(), self.time).await {
                 Ok(answer) => answer,
                 Err(error) => break DrainError::Call(error),
             };
+            // The drain may move the leader, and the next one has yet to learn the members' zones.
+            if answer.obstacle.is_none() && matches!(target, StopTarget::Zone(_)) {
+                target = StopTarget::Nodes(answer.nodes.clone());
+                zone_warnings = Some(answer.warnings.clone());
+            }
+            answer.warnings = zone_warnings.clone().unwrap_or(answer.warnings);
             // Placement may have given the nodes a vote or a leader beside a first grant.
             let is_confirmed = fewest != u64::MAX;
             taken.extend(&answer.changed);
