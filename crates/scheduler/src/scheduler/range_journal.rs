@@ -17,6 +17,8 @@ impl Scheduler {
         is_finished: bool,
         now: impl Future<Output = Result<Timestamp, Error>>,
     ) -> Result<Timestamp, Error> {
+        // A store records its salvaged regions before it starts.
+        self.note_waiting_store();
         let _turn = self.shared.journal_turn.lock().await;
         let now = now.await?;
         let lease_end =

@@ -36,6 +36,8 @@ pub(super) struct Timekeeper {
     time: ClusterTime,
     /// Moment at which the first request began to wait for the time to settle.
     waiting_since: Option<Moment>,
+    /// True once a store has asked for a timestamp that its start depends on.
+    has_waiting_store: bool,
 }
 
 /// Last report of each node.
@@ -73,6 +75,7 @@ impl Timekeeper {
             oracle: TimestampOracle::new(window_end_ms, now, wall_ms),
             time,
             waiting_since: None,
+            has_waiting_store: false,
         }
     }
 }
@@ -170,7 +173,8 @@ impl Scheduler {
                 return Err(LeadershipLost);
             }
             let now = self.shared.clock.now();
-            if self.awaits_first_store() {
+            let has_waiting_store = self.shared.timekeeper().has_waiting_store;
+            if !has_waiting_store && self.awaits_first_store() {
                 self.shared.timekeeper().waiting_since = None;
             }
             let since = *self.shared.timekeeper().waiting_since.get_or_insert(now);
@@ -182,6 +186,11 @@ impl Scheduler {
             self.shared.clock.sleep(LEADERSHIP_POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Notes a store that runs, but reports its clock only after it has got a timestamp.
+    pub(super) fn note_waiting_store(&self) {
+        self.shared.timekeeper().has_waiting_store = true;
     }
 
     /// Returns true while only a store could confirm a jump of the timestamps, and none runs.

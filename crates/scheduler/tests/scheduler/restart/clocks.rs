@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::pin::pin;
 
+use kiva_api::store::RangeChange;
 use kiva_base::Clock;
 use kiva_base::clock::BoxFuture;
 use kiva_scheduler::limits::CLOCK_VOTE_WAIT_MAX;
@@ -255,6 +256,20 @@ fn a_deposed_leader_refuses_the_requests_that_waited_for_a_first_store() {
     test.scheduler.close();
     test.clock.advance(SECOND);
     assert!(matches!(waiting.now_or_never(), Some(Err(Error::LeadershipLost(_)))));
+}
+
+#[test]
+fn a_salvaged_store_gets_its_timestamp_before_it_has_reported_its_clock() {
+    let mut test = cluster(1, 1);
+    test.clock.advance(60 * SECOND);
+    test.elect(0);
+    let (commit_ts, begin_ts, end_ts) = Default::default();
+    let change = RangeChange { range: KeyRange::ALL, commit_ts, begin_ts, end_ts };
+    let scheduler = &test.scheduler;
+    let mut waiting = pin!(scheduler.record_range_change(change, true, scheduler.timestamps(1)));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    test.clock.advance(CLOCK_VOTE_WAIT_MAX);
+    assert_eq!(done(waiting).unwrap().physical_ms(), test.reading(0));
 }
 
 kiva_testkit::witnesses! {
