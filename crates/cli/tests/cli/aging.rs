@@ -204,18 +204,24 @@ fn the_only_replica_serves_its_intact_keys_and_a_salvage_names_the_others() {
     playground(&directory, "1").ctl(&["raw", "put", "a/00", "again"]).done();
 }
 
-#[test]
-fn the_only_replica_deletes_a_range_that_it_cannot_read() {
-    let directory = TempDir::new().unwrap();
-    let server = playground(&directory, "1");
-    import(&server, &directory, "--raw", "a/");
+/// Starts a single store that has lost all files with the keys `a/…` of this mode.
+fn with_lost_files(directory: &TempDir, mode: &str) -> Server {
+    let server = playground(directory, "1");
+    import(&server, directory, mode, "a/");
     compact(&server, &[]);
     server.signal(Signal::TERM);
     for file in files_by_size(&directory.path().join("store-0")) {
-        fs::remove_file(file).unwrap();
+        fs::remove_file(file).expect("it exists");
     }
-    let server = playground(&directory, "1");
+    let server = playground(directory, "1");
     server.wait_for_log("kiva ctl region salvage");
+    server
+}
+
+#[test]
+fn the_only_replica_deletes_a_range_that_it_cannot_read() {
+    let directory = TempDir::new().unwrap();
+    let server = with_lost_files(&directory, "--raw");
     server.ctl(&["raw", "delete-range", "--prefix", "a/", "--yes"]).done();
     server.wait_for_log("this replica is whole again");
     assert_eq!(server.ctl(&["export", "--raw", "--format", "csv", "-"]).done(), "key,value\n");
@@ -225,15 +231,7 @@ fn the_only_replica_deletes_a_range_that_it_cannot_read() {
 async fn the_only_replica_deletes_transactional_records_that_it_cannot_read() {
     for is_replicated in [true, false] {
         let directory = TempDir::new().unwrap();
-        let server = playground(&directory, "1");
-        import(&server, &directory, "--txn", "a/");
-        compact(&server, &[]);
-        server.signal(Signal::TERM);
-        for file in files_by_size(&directory.path().join("store-0")) {
-            fs::remove_file(file).unwrap();
-        }
-        let server = playground(&directory, "1");
-        server.wait_for_log("kiva ctl region salvage");
+        let server = with_lost_files(&directory, "--txn");
         server.ctl(&["txn", "put", "b", "kept"]).done();
         let region = objects(&server.ctl(&["region", "find", "a/", "--json"]).done()).remove(0);
         let store = objects(&server.ctl(&["store", "list", "--json"]).done()).remove(0);

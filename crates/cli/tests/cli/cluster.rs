@@ -53,6 +53,14 @@ impl TestDir {
         Server::start(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
+    /// Starts a store with these addresses: its own, the advertised one, and that of its probes.
+    pub(crate) fn store_at(&self, name: &str, scheduler: &Server, addresses: [&str; 3]) -> Server {
+        let [own, advertised, probes] = addresses;
+        let flags = ["--addr", own, "--advertise-addr", advertised, "--status-addr", probes];
+        let named = ["store", "--data-dir", &self.path(name), "--schedulers", &scheduler.address];
+        Server::start(&[&named[..], &flags].concat())
+    }
+
     /// Returns the output of a store that fails to start.
     pub(crate) fn start_refused(&self, name: &str, scheduler: &Server) -> CommandResult {
         let args = self.store_args(name, scheduler);

@@ -145,21 +145,14 @@ fn an_empty_store_is_not_ready_and_none_can_stop_until_it_has_its_replicas() {
 
     // It reaches the scheduler, but no snapshot reaches it.
     let [nowhere, probes] = [(); 2].map(|()| kiva_launcher::free_address());
-    let command = format!(
-        "store --addr 127.0.0.1:0 --advertise-addr {nowhere} --status-addr {probes} \
-         --schedulers {} --data-dir {}",
-        scheduler.address,
-        dir.path("c")
-    );
-    let third = Server::start(&Vec::from_iter(command.split(' ')));
+    let third = dir.store_at("c", &scheduler, ["127.0.0.1:0", &nowhere, &probes]);
     let refused = drain("--timeout=3");
     assert!(refused.stderr.contains("would have to wait for a further voter"), "{refused:?}");
     assert_eq!(scheduler.ctl(&["upgrade", "check"]).code, Some(1));
     assert!(get(&probes, "/readyz").1.contains("[-]caught_up"));
 
     third.kill();
-    let command = command.replace("127.0.0.1:0", &nowhere);
-    let _third = Server::start(&Vec::from_iter(command.split(' ')));
+    let _third = dir.store_at("c", &scheduler, [&nowhere, &nowhere, &probes]);
     eventually(|| (get(&probes, "/readyz").0 == 200).then_some(()));
     assert_eq!(drain("--timeout=120").stderr, "");
 }

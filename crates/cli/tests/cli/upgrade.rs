@@ -129,13 +129,7 @@ fn no_store_can_stop_while_another_reaches_only_the_scheduler() {
     assert!(third.signal(Signal::TERM).status.success());
 
     let [nowhere, probes] = [(); 2].map(|()| kiva_launcher::free_address());
-    let command = format!(
-        "store --addr 127.0.0.1:0 --advertise-addr {nowhere} --status-addr {probes} \
-         --schedulers {} --data-dir {}",
-        scheduler.address,
-        dir.path("c")
-    );
-    let third = Server::start(&Vec::from_iter(command.split(' ')));
+    let third = dir.store_at("c", &scheduler, ["127.0.0.1:0", &nowhere, &probes]);
     scheduler.ctl(&["raw", "put", "k", "v"]).done();
     let drain = || scheduler.ctl(&["store", "drain", &second.address, "--timeout=3"]);
     eventually(|| drain().stderr.contains("would have to wait").then_some(()));
