@@ -89,12 +89,14 @@ class Terminal:
     def run(self, command: str) -> str:
         """Returns the output of a command, followed by its exit status unless that is zero."""
         assert self._shell.stdin and self._shell.stdout
-        print(f"{{ {command} }} </dev/null; echo status $?", file=self._shell.stdin, flush=True)
+        # The output may end within a line: `tail` can read a log between two writes of a `print`.
+        report = r"printf '\nstatus %d\n' $?"
+        print(f"{{ {command} }} </dev/null; {report}", file=self._shell.stdin, flush=True)
         output = ""
         for line in self._shell.stdout:
-            output += line
             if line.startswith("status "):
-                return output.removesuffix("status 0\n")
+                return output.removesuffix("\n") + line.removesuffix("status 0\n")
+            output += line
         raise TimeoutError(command)
 
     def close(self) -> None:
