@@ -18,6 +18,7 @@ use crate::format::{self, CHUNK_END, ChunkEnd, SEGMENT_HEADER, TRAILER};
 use crate::limits::FOOTER_CHUNK_BYTES_MAX;
 use crate::scan::ScannedRecord;
 use crate::shared::Shared;
+use crate::writer::footer_size;
 
 /// Extent of the copy in one segment.
 #[derive(Clone, Copy, Default)]
@@ -64,6 +65,11 @@ impl FooterCopy {
 }
 
 impl CopyExtent {
+    /// Returns its size after one more chunk, which completes it for a footer of this many bytes.
+    pub(crate) fn size_with(self, footer_bytes: usize) -> u64 {
+        self.size + (footer_bytes - self.footer_bytes + CHUNK_END) as u64
+    }
+
     fn with(self, chunk: &ChunkEnd) -> Self {
         Self {
             size: self.size + u64::from(chunk.size) + CHUNK_END as u64,
@@ -104,8 +110,8 @@ impl Shared {
         };
         let extent = writer.copy.with(&end);
         let start = segment.trailer().saturating_sub(extent.size);
-        if start < writer.offset {
-            // The segment is about to get its footer.
+        // The footer needs its own space: the copy counts until the trailer is durable.
+        if start < writer.offset + footer_size(writer.footer.len()) as u64 {
             return Ok(false);
         }
         chunk.extend(end.encode(segment.number, (start + size as u64) as u32));

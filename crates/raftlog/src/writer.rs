@@ -70,11 +70,10 @@ impl SegmentWriter {
     }
 
     /// Returns whether the segment has space for a record of `size` bytes with this `directory`
-    /// size, and for the footer after it.
+    /// size, and for the footer and its copy after it.
     fn fits(&self, size: usize, directory: usize) -> bool {
-        let footer = footer_size(self.footer.len() + FOOTER_ENTRY + directory);
-        // Records stay clear of the copy, which is larger after many small chunks.
-        let end = self.offset + size as u64 + self.copy.size.max(footer as u64);
+        let footer = self.footer.len() + FOOTER_ENTRY + directory;
+        let end = self.offset + (size + footer_size(footer)) as u64 + self.copy.size_with(footer);
         !self.is_sealed && end <= self.segment.trailer()
     }
 
@@ -297,9 +296,10 @@ impl Shared {
         }
         self.seal(writer)?;
         // A record is never split, so one that exceeds a segment gets a larger file.
-        let needed =
-            SEGMENT_HEADER + size + footer_size(FOOTER_ENTRY + directory) + format::TRAILER;
-        let prepared = self.next_segment(writer.segment.number + 1, needed as u64)?;
+        let footer = FOOTER_ENTRY + directory;
+        let needed = (SEGMENT_HEADER + size + footer_size(footer) + format::TRAILER) as u64
+            + CopyExtent::default().size_with(footer);
+        let prepared = self.next_segment(writer.segment.number + 1, needed)?;
         let handles = segment::sync_handles(&*self.disk, prepared.number);
         let handles = handles.map_err(|error| self.fail(error))?;
         let base = writer.end();

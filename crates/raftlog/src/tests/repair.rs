@@ -7,6 +7,7 @@ use kiva_raft::{Entry, Index};
 
 use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, open, region, write};
 use crate::disk::{Disk, MemoryDisk, OpenMode};
+use crate::footer_copy::FooterCopy;
 use crate::limits::{FOOTER_CHUNK_BYTES_MAX, HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
 use crate::segment::{file_name, kept_file_name};
 use crate::{Log, LogBatch, Options, inspect};
@@ -76,6 +77,25 @@ fn no_single_bit_costs_a_vote_or_more_than_one_entry() {
         assert_eq!(all(&open(&disk).log, 1), originals(12, 400), "{place}");
     }
     assert_eq!(repaired, 12 * 400);
+}
+
+/// The trailer may fail to follow, and then the next start needs the copy.
+#[test]
+fn a_footer_leaves_the_copy_of_the_directories_intact() {
+    for size in (20..200).step_by(7) {
+        let disk = MemoryDisk::new();
+        let log = open(&disk).log;
+        let file = disk.open(&file_name(1), OpenMode::Existing).expect("is there");
+        let copied = || FooterCopy::read(&*file, SMALL.segment_size, 1).records.len() as u64;
+        for index in 1.. {
+            append(&log, 1, &entries(1, index..index + 1, size));
+            if log.shared.writer().segment.number > 1 {
+                assert_eq!(copied(), index - 1, "entries of {size} bytes");
+                break;
+            }
+            log.shared.copy_footer().expect("copies");
+        }
+    }
 }
 
 #[test]
