@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::error::BackupError;
 use crate::job::{BackupJob, RateLimit};
+use crate::knobs::STORE_FAILING_MAX;
 use crate::limits::{TASK_BYTES_MAX, TASK_TIMEOUT};
 use crate::manifest::to_json;
 use crate::task::{BackupTask, TaskError, TaskOrder, TaskOutcome, TaskResult};
@@ -47,6 +48,8 @@ struct StoreWorker {
     rate_limit: Option<Rc<RateLimit>>,
     /// True if it has finished a task; false if it was unfit before that, or has hung.
     is_fit: Cell<Option<bool>>,
+    /// Start of the first of the tasks that it has failed in a row.
+    failing_since: Cell<Option<Duration>>,
 }
 
 impl BackupJob<'_> {
@@ -134,6 +137,8 @@ impl BackupJob<'_> {
         {
             outcome = Err(TaskError::Unfit(format!("its files are not readable here: {error}")));
         }
+        let failing_since = worker.failing_since.get().unwrap_or(began);
+        worker.failing_since.set(outcome.is_err().then_some(failing_since));
         match outcome {
             Ok(result) => {
                 let (steps, bytes) = result.progress;
@@ -148,8 +153,10 @@ impl BackupJob<'_> {
                 Err(BackupError::StoreUnfit(unfit(store.id, &cause)))
             }
             Err(error) if dispatcher.terms.are_required => Err(error.into()),
-            // Each further task would wait just as long.
-            Err(TaskError::Unavailable(cause)) if self.elapsed() - began >= timeout => {
+            // It hangs, or still leads its regions but cannot reach the rest of the cluster.
+            Err(TaskError::Unavailable(cause))
+                if STORE_FAILING_MAX.is_reached(self.elapsed() - failing_since) =>
+            {
                 worker.is_fit.set(Some(false));
                 self.note_takeover(dispatcher, store.id, &cause);
                 Ok(None)
@@ -177,6 +184,7 @@ impl BackupJob<'_> {
                 slots: Semaphore::new(self.concurrency),
                 rate_limit: own.map(|limit| RateLimit::new(limit.bytes_per_s)),
                 is_fit: Cell::new(None),
+                failing_since: Cell::new(None),
             })
         };
         dispatcher.workers.borrow_mut().entry(store).or_insert_with(new).clone()

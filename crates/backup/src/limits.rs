@@ -48,6 +48,9 @@ pub const STATE_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a task on a store, without the time that a rate limit adds. A store that fails is
 /// noticed sooner, by its connection.
 pub const TASK_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+/// Time for which a store may fail all its tasks before the command does them. An election moves
+/// the tasks of a stopped store much sooner.
+pub const STORE_FAILING_MAX: Duration = Duration::from_secs(20);
 /// Bytes of the largest task, which reads a full region back.
 pub const TASK_BYTES_MAX: u64 = 512 * MIB as u64;
 /// Least size of a restore that the stores do unasked. A smaller one takes a second either way, and
