@@ -63,6 +63,7 @@ pub mod limits;
 mod reader;
 mod recover;
 mod repair;
+mod salvage;
 mod scan;
 mod scrub;
 mod segment;
@@ -142,6 +143,8 @@ pub struct OpenedLog {
     /// Unreadable ranges with unknown contents. Unless this is empty, a region that is missing in
     /// `regions` may have been there: a vote of a peer without data in the engine, or a tombstone.
     pub unreadable: Vec<UnreadableRange>,
+    /// True if some of these are read errors, which may pass. Such a log opens only for reading.
+    pub has_hidden_records: bool,
 }
 
 /// Log state of one region after recovery.
@@ -259,6 +262,18 @@ pub enum LogOpenError {
     /// The disk failed.
     #[error("failed to read the log: {0}")]
     Disk(#[from] io::Error),
+    /// A read error may hide records. Nothing was changed.
+    #[error(
+        "failed to read the log: {file}: {source}. If the error stays, replace this node, or give \
+         up those records: `kiva ctl data salvage` for a store, `kiva ctl recover member` for the \
+         last member"
+    )]
+    HiddenRecords {
+        /// The first segment with such an error.
+        file: FileName,
+        /// Its last error.
+        source: io::Error,
+    },
     /// Writing the first record failed.
     #[error("failed to write the log")]
     Write(#[from] LogWriteError),
@@ -307,6 +322,12 @@ impl Log {
     /// writes fail. Returns `None` if there is no log.
     pub fn open_read_only(disk: Arc<dyn Disk>) -> Result<Option<OpenedLog>, LogOpenError> {
         recover::open_read_only(disk)
+    }
+
+    /// Gives up the records that [read errors hide](LogOpenError::HiddenRecords) in a closed log.
+    /// It then opens, with [unreadable ranges](OpenedLog::unreadable) in their place.
+    pub fn give_up_hidden_records(disk: &dyn Disk) -> Result<(), LogOpenError> {
+        salvage::give_up_hidden_records(disk)
     }
 
     /// Returns the log of one region, created on first use. All handles of a region share one

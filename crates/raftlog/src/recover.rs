@@ -59,18 +59,25 @@ pub(crate) struct LogFiles {
     pub(crate) used: BTreeMap<u32, SegmentFile>,
     /// Prepared files without data.
     unused: Vec<PreparedSegment>,
-    /// Numbers of files that are too short.
+    /// Numbers of files without data that are too short, or have a bad sector.
     incomplete: Vec<u32>,
 }
 
 /// Log as found on the disk.
 #[derive(Default)]
-struct RecoveredLog {
-    used: BTreeMap<u32, SegmentFile>,
+pub(crate) struct RecoveredLog {
+    pub(crate) used: BTreeMap<u32, SegmentFile>,
+    unused: Vec<PreparedSegment>,
+    /// Numbers of the files to remove.
+    obsolete: Vec<u32>,
     /// All segments up to this one are dropped.
-    dropped: u32,
+    pub(crate) dropped: u32,
     /// End of the last segment.
-    end: usize,
+    pub(crate) end: usize,
+    /// Segments in which a read error may hide records, with that error.
+    pub(crate) hiding: Vec<(u32, io::Error)>,
+    /// True if those may be the last records. All of their segment then counts as written.
+    pub(crate) is_end_hidden: bool,
     /// Largest durable position stated by a record or a segment header.
     known_durable: u64,
     /// Damaged entries of the last segment.
@@ -86,22 +93,17 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
     // Offsets within a segment have 32 bits.
     let segment_size = options.segment_size.clamp(SEGMENT_SIZE_MIN, u64::from(u32::MAX) / 2);
     let options = Options { segment_size };
-    let mut files = read_files(&*disk)?;
-    files.set_ends()?;
-    let unused = std::mem::take(&mut files.unused);
-    let incomplete = std::mem::take(&mut files.incomplete);
-    let mut found = find_end(files)?;
-    let gone: Vec<u32> = found.used.range(..=found.dropped).map(|(number, _)| *number).collect();
-    for number in &gone {
-        found.used.remove(number);
+    let mut found = read_log(&*disk)?;
+    if let Some((number, source)) = found.hiding.drain(..).next() {
+        return Err(LogOpenError::HiddenRecords { file: segment::file_name(number), source });
     }
 
     // Finish the file operations that a crash interrupted.
     let last = found.used.keys().next_back().copied();
     let mut spares =
         SpareSegments { ready: VecDeque::new(), next: last.map_or(1, |last| last + 1) };
-    let mut obsolete: Vec<u32> = gone.into_iter().chain(incomplete).collect();
-    for prepared in unused {
+    let mut obsolete = std::mem::take(&mut found.obsolete);
+    for prepared in found.unused.drain(..) {
         // Prepared files are taken in order, so only those that continue the numbers are of use.
         let is_next = prepared.number == spares.next && last.is_some();
         let is_wanted = spares.ready.len() < SEGMENTS_PREPARED_MAX;
@@ -138,10 +140,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
 
 /// Opens the log on `disk` for reading, without any change; `None` if there is none.
 pub(crate) fn open_read_only(disk: Arc<dyn Disk>) -> Result<Option<OpenedLog>, LogOpenError> {
-    let mut files = read_files(&*disk)?;
-    files.set_ends()?;
-    let mut found = find_end(files)?;
-    found.used.retain(|number, _| *number > found.dropped);
+    let found = read_log(&*disk)?;
     if found.used.is_empty() {
         return Ok(None);
     }
@@ -149,7 +148,19 @@ pub(crate) fn open_read_only(disk: Arc<dyn Disk>) -> Result<Option<OpenedLog>, L
     let shared = build_shared(disk, Options::default(), spares, &found)?;
     let lost = replay(&shared, &found);
     shared.fail(io::ErrorKind::ReadOnlyFilesystem.into());
-    Ok(Some(opened_log(shared, lost)))
+    Ok(Some(OpenedLog { has_hidden_records: !found.hiding.is_empty(), ..opened_log(shared, lost) }))
+}
+
+/// Reads the log, and finds its end. Changes nothing.
+pub(crate) fn read_log(disk: &dyn Disk) -> Result<RecoveredLog, LogOpenError> {
+    let mut files = read_files(disk)?;
+    files.set_ends()?;
+    let mut found = find_end(files.used);
+    // A crash may have kept a dropped file, which must not be replayed.
+    let gone = found.used.extract_if(..=found.dropped, |_, _| true).map(|(number, _)| number);
+    found.obsolete = gone.chain(files.incomplete).collect();
+    found.hiding.retain(|(number, _)| *number > found.dropped);
+    Ok(RecoveredLog { unused: files.unused, ..found })
 }
 
 /// Reads the log directory. Changes nothing.
@@ -197,12 +208,18 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
         }
         used.scan.base = used.scan.base.or_else(copy_base);
         if header.is_none() && used.scan.base.is_none() {
-            if let Some((_, error)) = used.failed {
-                return Err(error.into());
+            if used.failed.is_none() {
+                // The header was torn when the segment began, so nothing in it was durable.
+                files.unused.push(used.prepared);
+                continue;
             }
-            // The header was torn when the segment began, so nothing in it was durable.
-            files.unused.push(used.prepared);
-            continue;
+            // A segment begins only after the one before it is sealed.
+            let previous = files.used.get(&(number - 1));
+            if !previous.map_or(files.used.is_empty(), |it| it.scan.is_sealed) {
+                files.incomplete.push(number);
+                continue;
+            }
+            used.scan.base = previous.map(|it| it.base() + it.scan.end as u64);
         }
         files.used.insert(number, used);
     }
@@ -213,6 +230,11 @@ impl SegmentFile {
     /// Returns the log position of the first byte.
     pub(crate) fn base(&self) -> u64 {
         self.header.map(|header| header.base).or(self.scan.base).unwrap_or(0)
+    }
+
+    /// Returns the size of the file.
+    pub(crate) fn size(&self) -> u64 {
+        self.prepared.size
     }
 
     pub(crate) fn footer_copy(&self) -> FooterCopy {
@@ -276,43 +298,48 @@ impl LogFiles {
     }
 }
 
-/// Finds the end of the log in the last segment. Fails if a read error may hide records: the disk
-/// may deliver them to the next start.
-fn find_end(mut files: LogFiles) -> io::Result<RecoveredLog> {
-    let mut found = RecoveredLog::default();
-    if let Some(last) = files.used.values_mut().next_back() {
+impl RecoveredLog {
+    /// Notes the read errors that may hide records.
+    fn find_hidden_records(&mut self) {
+        let last = self.used.keys().next_back().copied();
+        for (number, used) in &mut self.used {
+            let Some((failed, _)) = &used.failed else { continue };
+            let scan = &used.scan;
+            let durable = self.known_durable.saturating_sub(used.base()) as usize;
+            let size = used.prepared.file.sector_size();
+            // Zeros there would pass for the torn end of a crash.
+            let is_at_end =
+                |at: &usize| *at + size > durable.min(scan.end) && *at < scan.end + RECORD_HEADER;
+            let is_in_gap = |at: &usize| {
+                scan.unreadable.iter().any(|(start, end)| at < end && *start < at + size)
+            };
+            if Some(*number) == last && failed.iter().any(is_at_end) {
+                self.is_end_hidden = true;
+                self.known_durable = used.base() + used.size() - TRAILER as u64;
+            } else if !failed.iter().any(is_in_gap) {
+                continue;
+            }
+            self.hiding.extend(used.failed.take().map(|(_, error)| (*number, error)));
+        }
+    }
+}
+
+/// Finds the end of the log in the last segment.
+fn find_end(used: BTreeMap<u32, SegmentFile>) -> RecoveredLog {
+    let mut found = RecoveredLog { used, ..RecoveredLog::default() };
+    if let Some(last) = found.used.values_mut().next_back() {
         let copy = last.footer_copy();
         found.copy = copy.extent;
         let bytes = last.bytes.clone().unwrap_or_default();
         found.is_copy_used = last.scan.complete(&bytes, last.prepared.number, copy);
     }
-    let headers = files.used.values().filter_map(|used| used.header).map(|header| header.base);
-    let records = files.used.values().map(|used| used.scan.synced);
-    let known_durable = headers.chain(records).max().unwrap_or(0);
-    found.known_durable = known_durable;
-    let last_number = files.used.keys().next_back().copied();
-    for (number, used) in &mut files.used {
-        let scan = &used.scan;
-        let durable = known_durable.saturating_sub(used.base()) as usize;
-        let size = used.prepared.file.sector_size();
-        // Zeros there would pass for the torn end of a crash.
-        let hides_end = |at: &usize| {
-            Some(*number) == last_number
-                && *at + size > durable.min(scan.end)
-                && *at < scan.end + RECORD_HEADER
-        };
-        let is_in_gap =
-            |at: &usize| scan.unreadable.iter().any(|(start, end)| at < end && *start < at + size);
-        let hides_records = |(failed, _): &mut (Vec<usize>, _)| {
-            failed.iter().any(|at| is_in_gap(at) || hides_end(at))
-        };
-        if let Some((_, error)) = used.failed.take_if(hides_records) {
-            return Err(error);
-        }
-    }
-    if let Some(last) = files.used.values_mut().next_back() {
+    let headers = found.used.values().filter_map(|used| used.header).map(|header| header.base);
+    let records = found.used.values().map(|used| used.scan.synced);
+    found.known_durable = headers.chain(records).max().unwrap_or(0);
+    found.find_hidden_records();
+    if let Some(last) = found.used.values_mut().next_back() {
         let bytes = last.bytes.clone().unwrap_or_default();
-        let durable = known_durable.saturating_sub(last.base()) as usize;
+        let durable = found.known_durable.saturating_sub(last.base()) as usize;
         let scan = &mut last.scan;
         // Unsynced writes reach the disk in any order, so valid records may follow a hole. The log
         // ends at the first hole above the durable position: nothing after it was acknowledged.
@@ -344,18 +371,16 @@ fn find_end(mut files: LogFiles) -> io::Result<RecoveredLog> {
         }
         found.end = end;
     }
-    let headers = files.used.values().filter_map(|used| used.header);
+    let headers = found.used.values().filter_map(|used| used.header);
     let headers = headers.map(|header| header.dropped).max().unwrap_or(0);
-    let records = files.used.values().flat_map(|used| &used.scan.records);
+    let records = found.used.values().flat_map(|used| &used.scan.records);
     let items = records.flat_map(|record| DirectoryItems::new(&record.directory));
-    // A crash may have kept a dropped file, which must not be replayed.
     let dropped = items.filter_map(|item| match item {
         Ok(DirectoryItem::Dropped(segment)) => Some(segment),
         _ => None,
     });
     found.dropped = dropped.max().unwrap_or(0).max(headers);
-    found.used = files.used;
-    Ok(found)
+    found
 }
 
 /// Builds the shared state, with an empty index.
@@ -462,9 +487,9 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
     }
     let unsound = found.used.iter().filter(|(_, it)| it.header.is_none() || it.failed.is_some());
     let unsound = unsound.map(|(number, _)| *number).chain(found.is_copy_used.then_some(last));
-    // A gap before the first segment is closed only when that is dropped too.
-    let first = found.used.keys().next().copied().unwrap_or(0);
-    for number in unsound.chain(lost.iter().map(|range| range.segment.max(first))) {
+    // The gap of a missing segment is closed only when the next one is dropped too.
+    let closing = lost.iter().filter_map(|range| found.used.range(range.segment..).next());
+    for number in unsound.chain(closing.map(|(number, _)| *number)) {
         shared.on_damaged_segment(number);
     }
     shared.damage.lock().ignore_poison().kept.extend(lost.iter().map(|range| range.segment));
@@ -549,6 +574,7 @@ fn opened_log(shared: Arc<Shared>, lost: Vec<UnreadableRange>) -> OpenedLog {
         position,
         damage,
         unreadable: lost,
+        has_hidden_records: false,
     }
 }
 

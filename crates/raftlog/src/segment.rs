@@ -93,6 +93,11 @@ pub(crate) fn kept_file_name(number: u32) -> FileName {
     FileName::new(&format!("{number:010}.damaged")).expect("digits and a suffix make a name")
 }
 
+/// Returns the name under which a salvage writes the replacement of a segment.
+pub(crate) fn salvaged_file_name(number: u32) -> FileName {
+    FileName::new(&format!("{number:010}.salvaged")).expect("digits and a suffix make a name")
+}
+
 /// Returns the segment number of a file name.
 pub(crate) fn file_number(name: &FileName) -> Option<u32> {
     let digits = name.as_str().strip_suffix(".log")?;

@@ -116,6 +116,12 @@ impl Salvage {
         self.log.as_ref().is_none_or(SalvagedLog::has_lost_votes)
     }
 
+    /// Returns true if read errors in the log keep the store from starting. [`Self::apply`] gives
+    /// up the records that they may hide.
+    pub fn has_hidden_records(&self) -> bool {
+        self.log.as_ref().is_some_and(SalvagedLog::has_hidden_records)
+    }
+
     /// Returns the number of damaged files that [`Self::verify`] has found. Some may cost no key.
     pub fn damaged_files(&self) -> u64 {
         self.engine.stats().damaged_files
@@ -143,7 +149,10 @@ impl Salvage {
         }
         self.engine.write(&marks)?;
         self.engine.flush()?;
-        self.log.iter().try_for_each(|log| log.give_up(&entries))?;
+        if let Some(log) = &self.log {
+            log.give_up_hidden_records()?;
+            log.give_up(&entries)?;
+        }
         self.engine.salvage(&subtract(&KeyRange::ALL, &replicated))?;
         let mut deleted = 0;
         for region in damaged() {

@@ -60,12 +60,14 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
     let entries = salvage.verify_log().map_err(failure)?;
     show_entries(&entries, args.encoding.get(), out)?;
     let files = salvage.damaged_files();
-    let is_intact = lost.is_empty() && entries.is_empty() && files == 0;
+    let has_hidden_records = salvage.has_hidden_records();
+    let is_intact = lost.is_empty() && entries.is_empty() && files == 0 && !has_hidden_records;
     let is_applied = !is_intact && !args.dry_run;
-    let all = Loss { ranges: lost.len(), entries: entries.len() };
+    let all = Loss { ranges: lost.len(), entries: entries.len(), has_hidden_records };
     let given_up = Loss {
         ranges: lost.iter().filter(|it| !it.is_replicated).count(),
         entries: entries.iter().filter(|it| !it.is_replicated).count(),
+        has_hidden_records,
     };
     let mut deleted_values = 0;
     if is_applied {
@@ -85,7 +87,8 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
     let has_lost_votes = salvage.has_lost_votes();
     let summary = json!({ "kind": "summary", "damaged_files": files, "salvaged": is_applied,
         "given_up": done.ranges, "given_up_entries": done.entries,
-        "deleted_values": deleted_values, "has_lost_votes": has_lost_votes });
+        "deleted_values": deleted_values, "has_lost_votes": has_lost_votes,
+        "has_hidden_records": has_hidden_records });
     out.answer(&summary, || {
         let outcome = match (is_intact, is_applied) {
             (true, _) if has_lost_votes => "all tables are intact".into(),
@@ -98,7 +101,11 @@ pub(crate) fn run(args: &SalvageArgs, out: &mut Output) -> Result<ExitStatus, Cl
                 "{}, and marked {} for repair: start the store. If no replica has them, see \
                  `kiva ctl region salvage`",
                 describe(done, deleted_values),
-                Loss { ranges: all.ranges - done.ranges, entries: all.entries - done.entries }
+                Loss {
+                    ranges: all.ranges - done.ranges,
+                    entries: all.entries - done.entries,
+                    has_hidden_records: false,
+                }
             ),
         };
         let emptied = entries.iter().filter(|it| is_applied && !it.is_replicated);
@@ -121,6 +128,8 @@ replicas, see `kiva ctl recover stores`.";
 struct Loss {
     ranges: usize,
     entries: usize,
+    /// True if it includes the records that read errors hide.
+    has_hidden_records: bool,
 }
 
 impl fmt::Display for Loss {
@@ -131,11 +140,12 @@ impl fmt::Display for Loss {
             self.entries,
             ["entries", "entry"][usize::from(self.entries == 1)]
         );
-        match (self.ranges, self.entries) {
-            (_, 0) => f.write_str(&ranges),
-            (0, _) => f.write_str(&entries),
-            _ => write!(f, "{ranges} and {entries}"),
-        }
+        let parts = [
+            (self.ranges > 0 || *self == Self::default()).then_some(&*ranges),
+            (self.entries > 0).then_some(&*entries),
+            self.has_hidden_records.then_some("the log records behind read errors"),
+        ];
+        f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join(" and "))
     }
 }
 

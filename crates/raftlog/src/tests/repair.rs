@@ -10,7 +10,7 @@ use crate::disk::{Disk, MemoryDisk, OpenMode};
 use crate::footer_copy::FooterCopy;
 use crate::limits::{FOOTER_CHUNK_BYTES_MAX, HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
 use crate::segment::{file_name, kept_file_name};
-use crate::{Log, LogBatch, Options, inspect};
+use crate::{Log, LogBatch, LogOpenError, Options, inspect};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -130,6 +130,59 @@ fn a_bad_sector_costs_its_entries_unless_it_may_hide_the_end_of_the_log() {
         assert!(!disk.list().expect("lists").contains(&file_name(1)), "at {sector}");
         assert_eq!(open(&crash(&disk)).log.status().damaged_segments, 0, "it is not recycled");
     }
+}
+
+#[test]
+fn records_that_a_bad_sector_hides_are_lost_only_by_a_salvage_and_never_silently() {
+    let options = Options { segment_size: 64 * 1024 };
+    // The end is in the first sector of the log, in a later one, and in the first of a successor.
+    for (count, segment) in [(2, 1), (20, 1), (60, 2)] {
+        let disk = MemoryDisk::new();
+        let log = super::open_with(&disk, options).log;
+        for index in 1..=count {
+            append(&log, 1, &entries(1, index..index + 1, 1_000));
+        }
+        assert_eq!(log.shared.writer().segment.number, segment);
+        let sector = log.shared.writer().offset / 4096 * 4096;
+        assert_eq!(sector == 0, count != 20);
+        let spoil = || {
+            let disk = crash(&disk);
+            disk.set_bad_sector(&file_name(segment), sector..sector + 4096);
+            let refusal = Log::open(Arc::new(disk.clone()), options).map(drop);
+            assert!(matches!(refusal, Err(LogOpenError::HiddenRecords { .. })), "{refusal:?}");
+            let seen = Log::open_read_only(Arc::new(disk.clone())).expect("reads");
+            assert!(seen.is_some_and(|it| it.has_hidden_records && !it.unreadable.is_empty()));
+            disk
+        };
+        let passing = spoil();
+        passing.set_bad_sector(&file_name(segment), 0..0);
+        assert_eq!(all(&super::open_with(&passing, options).log, 1), originals(count, 1_000));
+
+        let lasting = spoil();
+        Log::give_up_hidden_records(&lasting).expect("writes");
+        let lasting = crash(&lasting);
+        let opened = super::open_with(&lasting, options);
+        assert_ne!(opened.unreadable, [], "{count} entries");
+        let own = opened.log.region(region(1));
+        let is_kept = |index: &Index| own.entries(*index, index.next(), 0).is_ok();
+        let kept = (1..=own.last().index.0).map(Index).filter(is_kept).count() as u64;
+        assert!(kept < count && count <= kept + 4, "{kept} of {count} entries");
+        own.repair(&originals(count, 1_000)).expect("writes");
+        collect_all(&opened.log);
+        assert_eq!(super::open_with(&crash(&lasting), options).unreadable, []);
+    }
+}
+
+#[test]
+fn a_bad_sector_in_a_prepared_file_costs_nothing() {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    fill(&log, 2, 100);
+    collect_all(&log);
+    let disk = crash(&disk);
+    disk.set_bad_sector(&file_name(2), 0..64);
+    assert_eq!(all(&open(&disk).log, 1), originals(2, 100));
+    assert!(!disk.has_bad_sector(&file_name(2)));
 }
 
 #[test]

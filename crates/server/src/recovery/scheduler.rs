@@ -85,7 +85,6 @@ type Result<T> = std::result::Result<T, SchedulerRecoveryError>;
 pub struct LastMember {
     path: PathBuf,
     engine: TreeEngine,
-    log: Log,
     /// Cluster and id of the member.
     pub ident: StoreIdent,
     /// Members as far as this one has applied them.
@@ -118,26 +117,19 @@ impl LastMember {
         let ident = meta::load_ident(&*view)?.ok_or_else(wrong)?;
         let state = state::load(&*view)?.ok_or_else(wrong)?;
         let members = state.members().present().cloned().collect();
-        let opened = open_log(path)?;
+        let opened = read_log(path)?;
         let own = group_state(&engine, &opened, REGION)?.ok_or_else(wrong)?;
         let log = opened.log;
-        let etcd = match open_etcd(path)? {
-            Some((engine, opened)) => group_state(&engine, &opened, kiva_etcd::REGION)?,
+        let folder = path.join(ETCD_FOLDER);
+        let etcd = match open_etcd_engine(&folder)? {
+            Some(engine) => group_state(&engine, &read_log(&folder)?, kiva_etcd::REGION)?,
             None => None,
         };
         // The leader saves a new window of timestamps every few seconds while they are in use.
         let window_end_ms = state.window_end_ms().max(unapplied_window_end_ms(&engine, &log)?);
         let saved_ms = window_end_ms.saturating_sub(TIMESTAMP_WINDOW.as_millis() as u64);
         let complete_ts = Timestamp::new(saved_ms.max(state.cluster_meta().created_ms), 0);
-        Ok(Self {
-            path: path.to_owned(),
-            engine,
-            log,
-            ident,
-            members,
-            last: (own, etcd),
-            complete_ts,
-        })
+        Ok(Self { path: path.to_owned(), engine, ident, members, last: (own, etcd), complete_ts })
     }
 
     /// Fails if one of the other members accepts a connection.
@@ -158,25 +150,27 @@ impl LastMember {
         let member = self.ident.store;
         let mut batch = WriteBatch::new();
         let (own, etcd) = self.last;
-        if let Some(((engine, opened), etcd)) = open_etcd(&self.path)?.zip(etcd) {
-            force_single_voter(&engine, &opened.log, (kiva_etcd::REGION, member), etcd.last.index)?;
+        let etcd_folder = self.path.join(ETCD_FOLDER);
+        if let Some((engine, etcd)) = open_etcd_engine(&etcd_folder)?.zip(etcd) {
+            let log = salvage_log(&etcd_folder)?;
+            force_single_voter(&engine, &log, (kiva_etcd::REGION, member), etcd.last.index)?;
         } else {
             // The member had not received etcd's data yet, so it founds that group again.
             let (family, key) = ETCD_FOUNDER;
             batch.delete(family, key);
-            match fs::remove_dir_all(self.path.join(ETCD_FOLDER)) {
+            match fs::remove_dir_all(&etcd_folder) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
                 _ => {}
             }
         }
-        force_single_voter(&self.engine, &self.log, (REGION, member), own.last.index)?;
+        let log = salvage_log(&self.path)?;
+        force_single_voter(&self.engine, &log, (REGION, member), own.last.index)?;
         let state = state::load(&*self.engine.snapshot())?.ok_or(SchedulerOpenError::NoCluster)?;
         batch.append(&records_of_last_member(&state, member, SystemClock.wall_ms()));
         self.engine.write(&batch)?;
         self.engine.flush()?;
-        drop(self.log);
-        let folders = [self.path.clone(), self.path.join(ETCD_FOLDER)];
-        for folder in folders.into_iter().filter(|it| has_log(it)) {
+        drop(log);
+        for folder in [self.path, etcd_folder].into_iter().filter(|it| has_log(it)) {
             if !open_log(&folder)?.unreadable.is_empty() {
                 return Err(SchedulerRecoveryError::StillDamaged(folder));
             }
@@ -191,6 +185,8 @@ pub struct SurvivingStore {
     pub ident: StoreIdent,
     /// Number of replicas for the new scheduler to keep.
     pub replicas: u32,
+    /// True if its log is damaged, and may have had later timestamps and ids.
+    pub has_lost_entries: bool,
     evidence: StoreEvidence,
 }
 
@@ -206,11 +202,14 @@ impl SurvivingStore {
             return Err(wrong());
         }
         // After a crash, the latest changes are in the log only.
-        let log = open_log(path)?.log;
+        let OpenedLog { log, unreadable, .. } = read_log(path)?;
         let unflushed = MemoryEngine::new();
         let mut regions = Vec::new();
+        let mut is_damaged = !unreadable.is_empty();
         for (record, state) in meta::load_regions(&*view)? {
             regions.push(replay_readable(&unflushed, &log, &record, state.applied)?.region);
+            let entries = log.region(record.region.id);
+            is_damaged |= has_lost_entries(&entries, last_entry(&entries, state.applied));
         }
         let voters = |it: &Region| it.peers.iter().filter(|it| it.role == PeerRole::Voter).count();
         // Too high rather than too low, which would remove replicas.
@@ -239,7 +238,7 @@ impl SurvivingStore {
         let settings = ClusterSettings { api_version: ident.api, replicas, ..Default::default() };
         let meta = ClusterMeta { cluster: ident.cluster, settings, created_ms: now_ms };
         let evidence = StoreEvidence { meta, version, id_max, timestamp_max, safe_point };
-        Ok(Self { ident, replicas, evidence })
+        Ok(Self { ident, replicas, has_lost_entries: is_damaged, evidence })
     }
 
     /// Returns the timestamp of the store's latest commit, or its GC safe point if that is later.
@@ -274,10 +273,25 @@ fn open_log(path: &Path) -> Result<OpenedLog> {
     Ok(Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?)
 }
 
-fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, OpenedLog)>> {
-    let path = path.join(ETCD_FOLDER);
-    match open_engine(&path) {
-        Ok(engine) => Ok(Some((engine, open_log(&path)?))),
+/// Opens a log for a plan, which gives nothing up.
+fn read_log(path: &Path) -> Result<OpenedLog> {
+    match open_log(path) {
+        Err(error @ SchedulerRecoveryError::Log(LogOpenError::HiddenRecords { .. })) => {
+            Log::open_read_only(open_last_log_folder(path)?)?.ok_or(error)
+        }
+        opened => opened,
+    }
+}
+
+/// Opens a log without the records that read errors hide.
+fn salvage_log(path: &Path) -> Result<Log> {
+    Log::give_up_hidden_records(&*open_last_log_folder(path)?)?;
+    Ok(open_log(path)?.log)
+}
+
+fn open_etcd_engine(folder: &Path) -> Result<Option<TreeEngine>> {
+    match open_engine(folder) {
+        Ok(engine) => Ok(Some(engine)),
         Err(InspectError::NoStore { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

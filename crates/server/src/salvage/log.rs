@@ -22,7 +22,7 @@ pub struct LostEntry {
     pub is_replicated: bool,
 }
 
-/// Log of a stopped store. Only [`Self::give_up`] writes to it.
+/// Log of a stopped store. Nothing writes to it, unless that gives something up.
 pub(super) struct SalvagedLog {
     disk: Arc<FileDisk>,
     path: PathBuf,
@@ -43,6 +43,20 @@ impl SalvagedLog {
     pub(super) fn has_lost_votes(&self) -> bool {
         let OpenedLog { unreadable, damage, .. } = &self.opened;
         !unreadable.is_empty() || damage.values().any(|it| it.is_state_lost)
+    }
+
+    /// Returns true if read errors may hide records, which keeps the store from starting.
+    pub(super) fn has_hidden_records(&self) -> bool {
+        self.opened.has_hidden_records
+    }
+
+    /// Reads those records once more, and gives up what is still hidden.
+    pub(super) fn give_up_hidden_records(&self) -> Result<(), InspectError> {
+        if !self.has_hidden_records() {
+            return Ok(());
+        }
+        Log::give_up_hidden_records(&*self.disk)
+            .map_err(|source| InspectError::Log { path: self.path.clone(), source })
     }
 
     /// Reads the entries after `applied`, and returns those that cannot be read.

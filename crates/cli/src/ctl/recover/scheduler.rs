@@ -14,6 +14,8 @@ use super::Consent;
 use crate::exit;
 
 const LOST_ENTRIES: &str = ". The log is damaged: ALL LATER WRITES ARE LOST, even if acknowledged";
+const DAMAGED_STORE: &str = ". ITS LOG IS DAMAGED, and may have had later commits and regions: \
+take another store if there is one";
 
 /// Flags of `kiva ctl recover member`.
 #[derive(Debug, Args)]
@@ -128,11 +130,12 @@ pub(super) fn run_scheduler(
         "api_version": ident.api.to_string(),
         "replicas": replicas,
         "latest_ts": latest.map(|ts| ts.0),
+        "has_lost_entries": store.has_lost_entries,
     });
     out.answer(&plan, || {
         format!(
             "new scheduler for cluster {}, API version {}, {replicas} replica(s) per region\n\
-             this store is known to have run until: {}\n\
+             this store is known to have run until: {}{}\n\
              If it has stopped long before the others, take another one: timestamps and ids must \
              continue after those of all stores.\n\
              The stores keep all their keys. Lost with the old scheduler are:\n\
@@ -148,6 +151,7 @@ pub(super) fn run_scheduler(
             ident.cluster,
             ident.api,
             latest.map_or("unknown, because it has no transactions".into(), format_time),
+            if store.has_lost_entries { DAMAGED_STORE } else { "" },
         )
     })?;
     if !consent.ask("are all members of the old scheduler lost for good?", out)? {

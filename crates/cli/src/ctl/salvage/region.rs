@@ -88,7 +88,7 @@ pub(crate) async fn run(
         }
         _ => format!(
             "{}: restore these keys, and take a full backup",
-            describe(Loss { ranges: given_up, entries: 0 }, deleted_values)
+            describe(Loss { ranges: given_up, ..Loss::default() }, deleted_values)
         ),
     })?;
     Ok(ExitStatus::Done)

@@ -186,6 +186,44 @@ fn a_store_that_has_lost_both_copies_of_a_directory_starts_and_gets_new_replicas
     site.assert_heals().wait_for_log("deleting an excluded replica");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_store_whose_log_ends_in_a_bad_sector_starts_after_a_salvage() {
+    let site = CrashedSite::new(3);
+    let store = site.store(0);
+    let segment = site.segment(0).canonicalize().unwrap();
+    let before = fs::read(&segment).unwrap();
+    let end = before[..1 << 20].iter().rposition(|byte| *byte != 0).unwrap();
+    let switch = site.directory.path().join("failing");
+    fs::write(&switch, text(&segment)).unwrap();
+    let preload = crate::process::preload("read_errors", site.directory.path());
+    let script = format!("{preload}; export FAIL_READS_IF='{}' FAIL_READS_AT={end}", text(&switch));
+    let run = |args: &[&str]| crate::process::kiva_after(&script, args);
+
+    let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
+    let start = run(&[&free[..], &["--data-dir", text(site.directory.path())]].concat());
+    assert!(start.code != Some(0) && start.stderr.contains("data salvage"), "{start:?}");
+    let command = ["ctl", "data", "salvage", "--data-dir", text(&store)];
+    assert_eq!(run(&command).code, Some(1));
+    assert!(fs::read(&segment).unwrap() == before, "the error may pass");
+
+    let report = run(&[&command[..], &["--yes"]].concat()).done();
+    assert!(report.contains("gave up the log records behind read errors"), "{report}");
+    site.assert_heals().wait_for_log("deleting an excluded replica");
+}
+
+#[test]
+fn the_plan_for_a_new_scheduler_warns_of_a_damaged_log() {
+    let site = CrashedSite::new(1);
+    let [from, new] = [site.store(0), site.directory.path().join("new")];
+    let command = ["ctl", "recover", "scheduler", "--dry-run"];
+    let folders = ["--from-store", text(&from), "--data-dir", text(&new)];
+    let warns = || kiva(&[command, folders].concat()).done().contains("ITS LOG IS DAMAGED");
+    assert!(!warns());
+    site.flip_entry(0, NEEDLES[1]);
+    assert!(warns());
+}
+
 #[test]
 fn the_only_replica_gives_up_just_the_entry_that_it_cannot_read() {
     let site = CrashedSite::new(1);

@@ -140,7 +140,7 @@ impl SimCluster {
         toggle(sector);
         let hit = corrupt_entries(&disk, bit.segment);
         if hit.iter().any(|entry| !self.has_spare_copies(position, *entry))
-            || is_sector && Log::open_read_only(Arc::new(disk.clone())).is_err()
+            || is_sector && has_hidden_records(&disk)
         {
             toggle(0..0);
             return None;
@@ -181,6 +181,11 @@ impl SimCluster {
         !self.log_damage.entries.contains(&(region, index))
             && self.machines.iter().enumerate().filter(has_applied).count() >= 2
     }
+}
+
+fn has_hidden_records(disk: &MemoryDisk) -> bool {
+    let opened = Log::open_read_only(Arc::new(disk.clone()));
+    !opened.is_ok_and(|it| it.is_some_and(|it| !it.has_hidden_records))
 }
 
 fn corrupt_entries(disk: &MemoryDisk, segment: u32) -> Vec<(RegionId, Index)> {
