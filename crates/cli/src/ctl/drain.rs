@@ -25,6 +25,9 @@ pub(crate) struct DrainArgs {
     #[arg(long = "for", value_name = "SECONDS", value_parser = parse_seconds)]
     #[arg(default_value = "600")]
     time: Duration,
+    /// Time to wait for a permit, and for each leader to move [default: --timeout]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    wait: Option<Duration>,
     /// Return the permit now
     #[arg(long)]
     cancel: bool,
@@ -87,7 +90,7 @@ pub(super) async fn run_zone(
 /// Drains a target, or ends that.
 pub(super) async fn run(
     target: StopTarget,
-    &DrainArgs { time, cancel }: &DrainArgs,
+    &DrainArgs { time, wait: patience, cancel }: &DrainArgs,
     scheduler: &SchedulerClient,
     connection: &ConnectionArgs,
     out: &mut Output,
@@ -95,7 +98,8 @@ pub(super) async fn run(
     let answer = if cancel {
         ask(target.clone(), Duration::ZERO, 0, scheduler, connection).await?
     } else {
-        let drain = Drain { target: target.clone(), time, timeout: connection.timeout };
+        let timeout = patience.unwrap_or(connection.timeout);
+        let drain = Drain { target: target.clone(), time, timeout };
         wait(&drain, scheduler, connection).await?
     };
     for warning in &answer.warnings {

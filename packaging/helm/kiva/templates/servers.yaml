@@ -105,7 +105,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [kiva, ctl, {{ include "kiva.schedulers" $ | quote }}, store, drain, --timeout=240]
+                command: [kiva, ctl, {{ include "kiva.schedulers" $ | quote }}, store, drain, --timeout=20, --wait=240]
           {{- end }}
           args:
             {{- include (print "kiva.args." $server) $ | nindent 12 }}
