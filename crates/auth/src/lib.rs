@@ -5,7 +5,7 @@
 //! everything.
 //!
 //! ```text
-//!   AuthChange ──▶ AuthPolicy (one record of the scheduler) ──▶ UserRights (in every server)
+//!   AuthChange ──▶ AuthPolicy (one record of the scheduler) ──▶ UserTable (in every server)
 //! ```
 //!
 //! The policy is what administrators edit. [`UserRights`] is what a request is checked against: the
@@ -15,10 +15,12 @@ mod grant;
 pub mod limits;
 mod policy;
 mod rights;
+mod table;
 
 pub use grant::{Grant, GrantedKeys, Permission};
 pub use policy::{ADMIN, AuthChange, AuthChangeError, AuthPolicy};
 pub use rights::{RangeUnion, UserRights};
+pub use table::{UserRefusal, UserTable};
 
 /// Path of the policy in the scheduler's HTTP API.
 pub const POLICY_PATH: &str = "/kiva/v1/auth";

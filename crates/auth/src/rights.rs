@@ -1,6 +1,7 @@
 //! Rights of one user, in the form for checking requests.
 
 use bytes::Bytes;
+use kiva_base::KeyRange;
 use kiva_base::api_version::KeyMode;
 
 use crate::grant::{Grant, GrantedKeys, Permission};
@@ -60,6 +61,17 @@ impl UserRights {
     /// Returns true if the user may read or write some key of a kind.
     pub fn allows_any(&self, mode: KeyMode) -> bool {
         PARTS.into_iter().any(|part| self.allows(mode, part, |keys| !keys.0.is_empty()))
+    }
+
+    /// Returns the smallest range with all keys of `range` on which the user has a grant, if any.
+    pub fn granted_part(&self, mode: KeyMode, range: &KeyRange) -> Option<KeyRange> {
+        if self.is_admin {
+            return Some(range.clone());
+        }
+        let granted = self.keys[GrantedKeys::from(mode) as usize].iter().flat_map(|keys| &keys.0);
+        let granted = granted.cloned().filter_map(|(start, end)| KeyRange::new(start, end));
+        let parts = granted.filter(|it| it.overlaps(range)).map(|it| it.intersect(range));
+        parts.reduce(|all, part| all.hull(&part))
     }
 
     fn allows(

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | store | [`registration`], assembly of the [`store`], the [`agent`]'s reports, [`failover`] |
 //! | [`member`] of the scheduler | founding or joining, reports, changes of its two groups |
+//! | both | the [`users`] that they enforce |
 //! | leader of the scheduler | [`answers`] to nodes, rounds of [`gc`], facts of the [`status`] |
 //! | `kiva ctl` | [`drain`] of nodes before their restart |
 //! | `kiva ctl recover` | [`recovery`] of regions without a majority |
@@ -33,4 +34,5 @@ mod signal;
 pub mod status;
 pub mod store;
 pub mod timestamps;
+pub mod users;
 pub mod wire;

@@ -119,3 +119,6 @@ const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_mi
 /// Timeout for a fresh timestamp, with which a store checks that another one is not in the future.
 /// Reads go on without a scheduler.
 pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Interval at which a node with TLS asks for changes of users and roles.
+pub const POLICY_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -44,6 +44,12 @@ kiva_base::seeded_flaws! {
         PermitsDecidedApart,
         /// An address names the newest store that has it, also if that one is away.
         NewestStoreOwnsAddress,
+        /// A change of the users returns without the confirmations of the members.
+        MembersUnasked,
+        /// A node gets the users from a leader that may be deposed.
+        PolicyWithoutLease,
+        /// A recovery leaves the version of the users as the survivor has it.
+        RecoveryKeepsPolicyVersion,
     }
 }
 

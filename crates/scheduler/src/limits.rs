@@ -388,3 +388,9 @@ pub const RANGE_JOURNAL_MAX: usize = 4_096;
 
 /// Longest bound of a range in that journal, in bytes, so that all of it fits into one response.
 pub const RANGE_JOURNAL_KEY_MAX: usize = 128;
+
+/// Longest wait of a change of the users for the nodes. It is shorter than the timeout of
+/// `kiva ctl`.
+pub const POLICY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Interval at which it looks for their confirmations.
+pub const POLICY_CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,15 +1,17 @@
 //! Records for a scheduler that has lost its majority, or all of its members.
 //!
-//! The lost members may have allocated ids and timestamps that nobody else knows of. Both continue
-//! after a gap. The range journal is complete only from there on: they may also have recorded
-//! imports and range deletions.
+//! The lost members may have used ids, timestamps and versions of the users that the survivor does
+//! not know. All continue after a gap. The range journal is complete only from there on: they may
+//! also have recorded imports and range deletions.
 
 use std::time::Duration;
 
+use kiva_auth::AuthPolicy;
 use kiva_base::{ClusterVersion, Feature, StoreId, Timestamp};
 use kiva_engine::{Cf, WriteBatch};
 
 use crate::config::ScheduleConfig;
+use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::limits::{RECOVERY_ID_GAP, RECOVERY_TIMESTAMP_GAP};
 use crate::members::Member;
 use crate::range_journal::RangeJournal;
@@ -36,10 +38,17 @@ pub struct StoreEvidence {
     pub safe_point: Timestamp,
 }
 
-/// Returns the records that leave `survivor` as the only member of the scheduler with this state.
-pub fn records_of_last_member(state: &State, survivor: StoreId, wall_ms: u64) -> WriteBatch {
+/// Returns the records that leave `survivor` as the only member of the scheduler with this state,
+/// and with the newest users that it [knows](crate::state::load_known_policy).
+pub fn records_of_last_member(
+    state: &State,
+    users: Option<AuthPolicy>,
+    survivor: StoreId,
+    wall_ms: u64,
+) -> WriteBatch {
     let latest_ms = state.window_end_ms().max(wall_ms);
     let mut batch = skip_lost_records(state.upgrade().record().version, state.ids_end(), latest_ms);
+    batch.append(&recovered_users(users, latest_ms, SchedulerFlaws::NONE));
     for member in state.members().all() {
         // The survivor may be an older copy, and is the right directory from now on.
         let mut member =
@@ -59,7 +68,9 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
     let mut batch = WriteBatch::new();
     create_cluster(meta, first, &mut batch);
     batch.append(&bootstrapped_record());
-    batch.append(&skip_lost_records(version, id_max, timestamp_max.physical_ms().max(wall_ms)));
+    let latest_ms = timestamp_max.physical_ms().max(wall_ms);
+    batch.append(&skip_lost_records(version, id_max, latest_ms));
+    batch.append(&recovered_users(None, latest_ms, SchedulerFlaws::NONE));
     let commands = [
         StateCommand::PutVersion(VersionRecord { version, is_held: false }),
         StateCommand::AdvanceSafePoint(safe_point),
@@ -69,6 +80,20 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
         batch.append(&command.records());
     }
     batch
+}
+
+/// Returns the record of the users, with a version that no lost member has used: running stores may
+/// have any of those. Changes are rarer than milliseconds, so the time is above them all.
+pub fn recovered_users(
+    users: Option<AuthPolicy>,
+    latest_ms: u64,
+    flaws: SchedulerFlaws,
+) -> WriteBatch {
+    let mut policy = users.unwrap_or_default();
+    if !flaws.has(SchedulerFlaw::RecoveryKeepsPolicyVersion) {
+        policy.version = latest_ms.max(policy.version + 1);
+    }
+    StateCommand::PutAuthPolicy(policy).records()
 }
 
 fn skip_lost_records(version: ClusterVersion, id_max: u64, latest_ms: u64) -> WriteBatch {

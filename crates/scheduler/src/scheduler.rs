@@ -36,6 +36,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLoc
 
 use bytes::Bytes;
 use futures_util::lock::{Mutex as WaitingMutex, MutexGuard as WaitingGuard};
+use kiva_api::placement::ClusterNode;
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::WaitFor;
 use kiva_base::{Clock, ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
@@ -44,7 +45,7 @@ use kiva_engine::{Engine, EngineSnapshot};
 use crate::cluster_time::ClusterTime;
 use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
-use crate::event::describe;
+use crate::event::{ClusterEvent, describe};
 use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::id::IdAllocator;
 use crate::knobs::{REGIONS_COPIED_MAX, REGIONS_SAVED_MAX};
@@ -109,6 +110,8 @@ struct Shared {
     /// Held for a few dozen instructions per request for timestamps.
     timekeeper: Mutex<Timekeeper>,
     node_reports: Mutex<NodeReports>,
+    /// Version of the users and roles that each node has confirmed in this term.
+    policy_versions: Mutex<BTreeMap<ClusterNode, u64>>,
     gc_tracker: Mutex<gc_tracker::GcTracker>,
     ids: Mutex<IdAllocator>,
     /// Records of the term's beginning, until their regions are loaded.
@@ -234,6 +237,7 @@ impl Scheduler {
                 quotas: Mutex::default(),
                 timekeeper: Mutex::new(timekeeper),
                 node_reports: Mutex::default(),
+                policy_versions: Mutex::default(),
                 foreign_cluster: OnceLock::new(),
                 gc_tracker: Mutex::default(),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
@@ -601,7 +605,13 @@ impl Scheduler {
         let time_ms = self.time_ms();
         let events = {
             let state = self.shared.state();
-            StateCommand::PutEvents(state.events.records_for(describe(&command, &state), time_ms))
+            let events = describe(&command, &state);
+            // Here, so that no route can change the cluster without a line.
+            let is_routine = matches!(command, StateCommand::PutOperatorOutcomes(_));
+            for ClusterEvent { kind, subject, text, .. } in events.iter().filter(|_| !is_routine) {
+                tracing::info!(target: "audit", kind, subject, text, "changing the cluster");
+            }
+            StateCommand::PutEvents(state.events.records_for(events, time_ms))
         };
         let mut records = command.records();
         records.append(&events.records());

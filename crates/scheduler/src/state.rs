@@ -44,6 +44,7 @@ use crate::upgrade::{ClusterNode, Upgrade, VersionRecord};
 use crate::wire;
 
 pub use command::StateCommand;
+pub use records::policy_copy_record;
 pub use version::{ETCD_FOUNDER, load_version};
 
 /// Permanent metadata of a cluster.
@@ -595,15 +596,20 @@ pub fn load_window_end_ms(snapshot: &dyn EngineSnapshot) -> Result<u64, Schedule
     load_number(snapshot, WINDOW)
 }
 
-/// Loads the users and roles from a snapshot, unless their version is `known`.
-pub fn load_auth_policy(
+/// Loads the newest users and roles that a member knows: those of its records, or its
+/// [copy](policy_copy_record). `None` does not mean that there are none: the member may be new.
+pub fn load_known_policy(
     snapshot: &dyn EngineSnapshot,
-    known: Option<u64>,
 ) -> Result<Option<AuthPolicy>, SchedulerOpenError> {
-    if known == Some(load_number(snapshot, AUTH_VERSION)?) {
-        return Ok(None);
-    }
-    let Some(record) = snapshot.get(FAMILY, AUTH)? else { return Ok(Some(AuthPolicy::default())) };
+    let known = [load_policy(snapshot, FAMILY)?, load_policy(snapshot, Cf::Local)?];
+    Ok(known.into_iter().flatten().max_by_key(|policy| policy.version))
+}
+
+fn load_policy(
+    snapshot: &dyn EngineSnapshot,
+    family: Cf,
+) -> Result<Option<AuthPolicy>, SchedulerOpenError> {
+    let Some(record) = snapshot.get(family, AUTH)? else { return Ok(None) };
     let policy =
         body(&record).and_then(|it| serde_json::from_slice(it).map_err(|it| it.to_string()));
     policy.map(Some).map_err(|reason| damaged(AUTH, reason))
@@ -661,7 +667,7 @@ pub(crate) fn load_without_regions(
         Ok(())
     })?;
     state.members = load_members(snapshot)?;
-    state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
+    state.auth_policy = Arc::new(load_policy(snapshot, FAMILY)?.unwrap_or_default());
     state.stores.extend(load_stores(snapshot)?.into_iter().map(|it| (it.id, StoreView::new(it))));
     for_each_record(snapshot, LOG, |key, body| {
         let id = StoreId::new(number(key)?).ok_or("a store has no id")?;

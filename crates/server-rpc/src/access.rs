@@ -14,6 +14,7 @@
 
 pub mod audit;
 mod classes;
+pub mod policy_http;
 mod users;
 
 use axum::Json;
@@ -31,7 +32,9 @@ use crate::grpc::is_grpc;
 
 pub(crate) use classes::{class_of, is_node_method};
 pub(crate) use kiva_api::commands::CallClass;
-pub use users::{ADMIN_CALL, Caller, UserTable};
+pub use kiva_auth::UserTable;
+pub use users::{ADMIN_CALL, Caller};
+pub(crate) use users::{Admission, admit_user};
 
 /// Header of a forwarded call, which must not be forwarded again.
 pub const FORWARDED: HeaderName = HeaderName::from_static("kiva-handed-on");

@@ -188,6 +188,17 @@ pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Interval at which one refusal of one host is logged. Refused clients retry all the time.
 pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Interval at which the audit log repeats a call that an administrator makes once per region.
+pub const ADMIN_CALL_LOG_INTERVAL: Duration = Duration::from_secs(2 * 60);
+
+/// Largest JSON of users and roles in bytes. Escapes and Base64 make it larger than the policy.
+pub const POLICY_JSON_SIZE_MAX: usize = 4 * kiva_auth::limits::POLICY_SIZE_MAX;
+
+/// Time for which a client's connection waits for a new server to learn the users.
+pub const USERS_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Interval at which it looks for them.
+pub const USERS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Most different refusals that are logged per [`REFUSAL_LOG_INTERVAL`], so that a client without a
 /// certificate cannot fill the disk.
 pub const THROTTLED_LINES_MAX: usize = 256;

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use axum::http::Extensions;
 use futures_util::future::join_all;
 use kiva_base::{IgnorePoison, StoreId};
 use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::Scheduler;
+use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::runtime::blocking;
 use kiva_status::{
-    ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity,
-    diagnose,
+    ActivityHistory, ClusterFacts, EventSummary, HIDDEN_LOCATION, HeatHistory, SlowCommand,
+    StatusDocument, StoreActivity, diagnose,
 };
 use tokio::time::timeout;
 
@@ -26,6 +28,27 @@ pub(crate) struct StatusSource {
     pub(crate) leader: LeaderView,
     dialer: Dialer,
     histories: Arc<Mutex<(ActivityHistory, HeatHistory)>>,
+}
+
+/// Reader of the status. A user who is no administrator does not see where the backups are.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader {
+    is_restricted: bool,
+}
+
+impl Reader {
+    /// Returns the sender of a request with these extensions.
+    pub(crate) fn of(request: &Extensions) -> Self {
+        Self { is_restricted: request.get().and_then(Caller::restricted_name).is_some() }
+    }
+
+    /// Returns events as it may see them.
+    pub(crate) fn events(self, mut events: Vec<EventSummary>) -> Vec<EventSummary> {
+        for event in events.iter_mut().filter(|_| self.is_restricted) {
+            event.hide_location();
+        }
+        events
+    }
 }
 
 impl StatusSource {
@@ -58,18 +81,22 @@ impl StatusSource {
     }
 
     /// Returns the current status. The scheduler itself does not know of backups and restores.
-    pub(crate) async fn document(&self, is_restoring: bool) -> StatusDocument {
+    pub(crate) async fn document(&self, is_restoring: bool, reader: Reader) -> StatusDocument {
         let unreachable_stores = self.unreachable_stores().await;
         let this = self.clone();
         blocking(move || {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
             let backups = crate::backups::load(&this.leader.scheduler);
-            diagnose(
-                ClusterFacts { backups, is_restoring, unreachable_stores, ..this.leader.facts() },
-                commands,
-                heat,
-            )
+            let mut facts =
+                ClusterFacts { backups, is_restoring, unreachable_stores, ..this.leader.facts() };
+            if reader.is_restricted {
+                for backup in &mut facts.backups {
+                    backup.location = HIDDEN_LOCATION.into();
+                }
+            }
+            facts.events = reader.events(facts.events);
+            diagnose(facts, commands, heat)
         })
         .await
     }

@@ -34,7 +34,7 @@ pub use time::duration as parse_go_duration;
 use std::collections::BTreeMap;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::{Extensions, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, delete, get};
 use axum::{Json, Router};
@@ -47,6 +47,7 @@ use serde_json::{Value, json};
 
 use self::handler::boxed;
 use self::time::{date_to_text, duration_to_text};
+use crate::cluster_status::Reader;
 use crate::limits::RULES_BODY_MAX;
 use crate::service::scheduler::SchedulerService;
 
@@ -154,13 +155,16 @@ async fn health() -> Json<Value> {
     Json(json!({ "health": true }))
 }
 
-async fn status_document(State(service): State<SchedulerService>) -> Json<StatusDocument> {
-    Json(service.status.document(service.is_restoring().await).await)
+async fn status_document(
+    State(service): State<SchedulerService>,
+    sender: Extensions,
+) -> Json<StatusDocument> {
+    Json(service.status.document(service.is_restoring().await, Reader::of(&sender)).await)
 }
 
-async fn events(State(service): State<SchedulerService>) -> Json<Value> {
+async fn events(State(service): State<SchedulerService>, sender: Extensions) -> Json<Value> {
     let events = service.scheduler().events(usize::MAX).into_iter().map(event_summary);
-    Json(json!({ "is_current": true, "events": Vec::from_iter(events) }))
+    Json(json!({ "is_current": true, "events": Reader::of(&sender).events(events.collect()) }))
 }
 
 async fn members_health(State(service): State<SchedulerService>) -> Json<Value> {

@@ -33,12 +33,6 @@ pub const MEMBER_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 /// Free disk space in percent below which metrics count a store as low on space, as PD's do.
 pub const LOW_SPACE_PERCENT: u64 = 20;
 
-/// Interval at which a scheduler member with TLS looks for them in its own records.
-pub const MEMBER_POLICY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Longest wait of such a change for the stores. It is shorter than the timeout of `kiva ctl`.
-pub const POLICY_WAIT_MAX: Duration = Duration::from_secs(5);
-
 /// Bytes that the scheduler keeps of a name in an activity report.
 pub const ACTIVITY_NAME_SIZE_MAX: usize = 64;
 

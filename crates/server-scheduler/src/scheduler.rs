@@ -164,6 +164,7 @@ pub fn run(
     let services = Arc::new(proxy.clone().into_port_service());
     let (replicas, agent, etcd) = start.start_replicas(bootstrapped, logs, &services)?;
     let port = start.member_port(ident, route, &replicas);
+    let users = start.policy_follower(ident, proxy.clone());
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let agent = Arc::new(agent);
     let outcome = MemberEnd::default();
@@ -172,6 +173,7 @@ pub fn run(
         agent.clone(),
         port.clone(),
         peer_route,
+        users,
         outcome.clone(),
     );
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];

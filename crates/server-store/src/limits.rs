@@ -42,12 +42,6 @@ pub const SLOW_QUERY_MS: u64 = 1_000;
 /// Time without an answer of a scheduler after which a store is not ready: three heartbeats.
 pub const SCHEDULER_SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Interval at which a store with TLS asks for changes of users and roles.
-pub const STORE_POLICY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Largest JSON of users and roles in bytes. Escapes and Base64 make it larger than the policy.
-pub const POLICY_JSON_SIZE_MAX: usize = 4 * kiva_auth::limits::POLICY_SIZE_MAX;
-
 /// Time to the first activity report of a store, so that a new cluster soon has a complete page.
 pub const FIRST_ACTIVITY_DELAY: Duration = Duration::from_secs(1);
 

@@ -47,7 +47,7 @@ pub use connect::connect;
 pub use kiva_control::error::SchedulerClientError;
 pub use kiva_control::registration::register_store;
 pub(crate) use metrics::SchedulerCallMetrics;
-pub(crate) use users::PolicyPoller;
+pub(crate) use users::StorePolicySource;
 
 /// Connection to the scheduler of a known cluster.
 #[derive(Clone)]

@@ -300,6 +300,18 @@ pub struct EventSummary {
     pub count: u64,
 }
 
+/// Text in place of the location of a backup, which only administrators see.
+pub const HIDDEN_LOCATION: &str = "a hidden location";
+
+impl EventSummary {
+    /// Removes the location from an event of a backup.
+    pub fn hide_location(&mut self) {
+        if let Some((what, _)) = self.subject.split_once(" to ").filter(|_| self.kind == "backup") {
+            self.subject = format!("{what} to {HIDDEN_LOCATION}");
+        }
+    }
+}
+
 /// State of a scheduler member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -40,14 +40,14 @@ const TABLE: &[Row] = &[
     row("client", "base proto net api"),
     row(
         "control",
-        "base proto api status engine txn raft raftlog raftstore kv scheduler etcd client",
+        "base proto api status auth engine txn raft raftlog raftstore kv scheduler etcd client",
     ),
     row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
     row(
         "server-transport",
         "base proto metrics net raft engine raftlog raftstore server-rpc durable",
     ),
-    row("backup", "base client"),
+    row("backup", "base auth client"),
     row("txn-service", "base client"),
     row("server-txn", "base proto net auth kv client txn-service server-rpc"),
     row(
@@ -83,7 +83,7 @@ const TABLE: &[Row] = &[
     row(
         "testkit",
         "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \
-         status control backup txn-service",
+         status auth control backup txn-service",
     ),
 ];
 

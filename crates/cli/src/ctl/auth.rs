@@ -204,8 +204,15 @@ async fn apply(
     let answer = JsonClient::new(connection)?.send(POLICY_PATH, Some(&json!(change))).await?;
     if out.is_json() {
         out.object(&answer)?;
-    } else if answer["stores_behind"].as_array().is_some_and(|stores| !stores.is_empty()) {
-        note(&format!("the stores {} have not confirmed the change yet", answer["stores_behind"]));
+    }
+    for kind in ["stores", "members"] {
+        let behind = &answer[format!("{kind}_behind")];
+        if behind.as_array().is_some_and(|ids| !ids.is_empty()) {
+            note(&format!(
+                "the {kind} {behind} have not confirmed the change yet, and may act on the earlier \
+                 rights until they reach the scheduler"
+            ));
+        }
     }
     Ok(ExitStatus::Done)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_api::placement::MetadataChange;
-use kiva_auth::{AuthChange, AuthPolicy};
+use kiva_auth::{ADMIN, AuthChange, AuthPolicy};
 
 use super::Scheduler;
 use crate::cluster::ClusterView;
@@ -52,7 +52,7 @@ impl Scheduler {
         Ok(new)
     }
 
-    /// Returns what administrators have set, as `KIND/NAME` with a value. The users come last.
+    /// Returns what administrators have set, as `KIND/NAME` with a value.
     pub fn export_settings(&self) -> BTreeMap<String, Vec<u8>> {
         let mut all = BTreeMap::new();
         let config = self.saved_config();
@@ -164,10 +164,17 @@ impl Scheduler {
         let is_admin =
             sender.and_then(|name| saved.rights_of(name)).is_some_and(|it| it.is_admin());
         let is_enabled = own.is_enabled || saved.is_enabled && is_admin;
-        let policy =
-            saved.changed(if is_enabled { AuthChange::Enable } else { AuthChange::Disable })?;
-        let policy = AuthPolicy { version: own.version + 1, ..policy };
-        self.save(&mut writer, StateCommand::PutAuthPolicy(policy)).await?;
+        let administrators = saved.users.iter().filter(|(_, roles)| roles.contains(ADMIN));
+        let administrators = Vec::from_iter(administrators.map(|(name, _)| name));
+        let users = saved.users.len();
+        let change = format!(
+            "Restore {{ users: {users}, is_enabled: {is_enabled}, administrators: {:.1000} }}",
+            format!("{administrators:?}")
+        );
+        let version = own.version + u64::from(!is_same || is_enabled != own.is_enabled);
+        let state = if is_enabled { AuthChange::Enable } else { AuthChange::Disable };
+        let policy = saved.changed(state).map(|policy| AuthPolicy { version, ..policy });
+        self.put_policy(&mut writer, policy.map_err(RequestError::from), sender, &change).await?;
         if saved.is_enabled && !is_enabled {
             return Err(
                 "restored, but NOT ENFORCED, because this connection has no certificate of \

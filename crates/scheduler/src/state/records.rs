@@ -1,6 +1,7 @@
 //! Records that each command writes.
 
-use kiva_engine::WriteBatch;
+use kiva_auth::AuthPolicy;
+use kiva_engine::{Cf, WriteBatch};
 use prost::Message;
 
 use super::{
@@ -81,7 +82,8 @@ impl StateCommand {
                 put(&key, &wire::encode_keyspace(keyspace));
             }
             Self::PutAuthPolicy(policy) => {
-                put(AUTH, &serde_json::to_vec(policy).expect("all keys of maps are strings"));
+                put(AUTH, &encode_policy(policy));
+                // Members of earlier releases notice a change by this record.
                 put(AUTH_VERSION, &policy.version.to_be_bytes());
             }
             Self::PutOperatorOutcomes(ended) => {
@@ -156,4 +158,15 @@ fn permit_key(node: ClusterNode) -> Vec<u8> {
 
 fn key_with_id(prefix: &[u8], id: u64) -> Vec<u8> {
     [prefix, &id.to_be_bytes()[..]].concat()
+}
+
+/// Returns a member's own copy of the users and roles, which is not replicated.
+pub fn policy_copy_record(policy: &AuthPolicy) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Local, AUTH, &[&[VERSION][..], &encode_policy(policy)].concat());
+    batch
+}
+
+fn encode_policy(policy: &AuthPolicy) -> Vec<u8> {
+    serde_json::to_vec(policy).expect("all keys of maps are strings")
 }

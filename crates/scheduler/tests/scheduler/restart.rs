@@ -7,6 +7,7 @@ mod leadership;
 mod many_regions;
 mod permits;
 mod range_journal;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,8 +21,8 @@ use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::runtime::spawn;
 use kiva_server_rpc::wake_batch::WakeBatch;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::service::Routes;
+use tonic::{Code, Status};
 use tower::Service;
 
 use super::list::ListResult;
@@ -78,7 +78,9 @@ impl EtcdApi {
             let name = name.unwrap_or(HeaderValue::from_static(""));
             request.headers_mut().insert(CERTIFICATE_USER, name);
         }
-        if request.extensions().get::<Caller>().and_then(Caller::restricted_name).is_some() {
+        let caller =
+            request.extensions().get::<Caller>().map(|it| (it.clone(), request.uri().clone()));
+        if caller.as_ref().is_some_and(|(caller, _)| caller.restricted_name().is_some()) {
             request.headers_mut().insert(RESTRICTED, HeaderValue::from_static("1"));
         }
         let routes = match self.grpc.get() {
@@ -97,6 +99,12 @@ impl EtcdApi {
         } else {
             routes.others.clone().call(request).await
         };
+        if let Some((caller, uri)) = caller
+            && Status::from_header_map(response.headers())
+                .is_some_and(|it| it.code() == Code::PermissionDenied)
+        {
+            caller.record_refusal(uri.path(), "make this call with these keys of etcd's API");
+        }
         let Some(list) = response.extensions_mut().remove::<ListResult>() else { return response };
         list.into_response().map(tonic::body::Body::new)
     }

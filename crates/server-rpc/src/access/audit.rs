@@ -1,17 +1,24 @@
-//! Lines of the audit log about users, roles and permits. They have no keys.
+//! Lines of the audit log about calls and permits. They have no keys.
 
 use kiva_api::placement::ClusterNode;
-use kiva_auth::AuthChange;
 use kiva_net::Identity;
 use tracing::{info, warn};
 
 use super::AccessDenied;
-use crate::limits::REFUSAL_LOG_INTERVAL;
+use crate::limits::{ADMIN_CALL_LOG_INTERVAL, REFUSAL_LOG_INTERVAL};
 use crate::throttle::is_due;
 
 /// Records a call that is of class operate because of its arguments.
 pub(super) fn admitted_operation(sender: &Identity, call: &str) {
     info!(target: "audit", name = &*sender.name, call, "admitted a call of class operate");
+}
+
+/// Records a call that needs the role `admin`. Equal ones are logged once in an interval.
+pub(super) fn admitted_admin_call(sender: &Identity, call: &str) {
+    let name = &*sender.name;
+    if is_due(format!("{call} {name}"), ADMIN_CALL_LOG_INTERVAL) {
+        info!(target: "audit", name, call, "admitted a call for administrators");
+    }
 }
 
 /// Records a command that a service has refused. Equal ones are logged once in an interval.
@@ -27,22 +34,5 @@ pub fn permit_change(sender: Option<&Identity>, nodes: &[ClusterNode], is_grante
     let name = sender.map(|sender| &*sender.name);
     for node in nodes {
         info!(target: "audit", name, %node, is_granted, "changed a permit to stop");
-    }
-}
-
-/// Records an attempt to change users or roles, with the new version or the error.
-pub fn policy_change(
-    sender: Option<&Identity>,
-    change: &AuthChange,
-    outcome: &Result<u64, kiva_scheduler::Error>,
-) {
-    let name = sender.map(|sender| &*sender.name);
-    // Names are cut, because those of a refused change may have any length.
-    let change = format!("{:.1000}", format!("{change:?}"));
-    match outcome {
-        Ok(version) => info!(target: "audit", name, change, version, "changed users and roles"),
-        Err(error) => {
-            warn!(target: "audit", name, change, %error, "failed to change users and roles")
-        }
     }
 }

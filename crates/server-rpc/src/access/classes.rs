@@ -172,6 +172,11 @@ pub(super) fn is_for_all_users(class: CallClass, path: &str) -> bool {
     class == Client && !FOR_ADMINS.iter().any(|start| path.starts_with(start))
 }
 
+/// Returns true for a call of etcd's API, in gRPC or through its gateway.
+pub(super) fn is_etcd(path: &str) -> bool {
+    path.starts_with("/etcdserverpb.") || path.starts_with("/v3")
+}
+
 /// Returns the class of a request; `None` if its path is not listed.
 pub(crate) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     if let Some(class) = class_of_method(path) {

@@ -1,29 +1,19 @@
 //! Enforcement of users and roles, after per-call authorization. It only ever takes rights away.
 //!
-//! This module checks the call. The keys in a request to a store are checked by its service, with
-//! the [`Caller`] from the request's extensions, so that each command of a long stream meets the
-//! current policy.
+//! This module checks the call, and again each later part of its request and of its stream. The
+//! keys in a request are checked by its service, with the [`Caller`] from the request's extensions.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use axum::http::Request;
-use kiva_auth::{AuthPolicy, UserRights};
-use kiva_base::IgnorePoison;
+use kiva_auth::{UserRefusal, UserRights, UserTable};
 use kiva_net::{Identity, IdentityKind};
-use tracing::info;
+use tonic::Status;
 
-use super::{AccessDenied, CallClass, classes};
+use super::{AccessDenied, CallClass, audit, classes};
 
-/// Policy that one server enforces. Clones share it.
-#[derive(Clone, Default)]
-pub struct UserTable(Arc<RwLock<Option<EnforcedPolicy>>>);
-
-struct EnforcedPolicy {
-    version: u64,
-    /// `None` while the policy is disabled.
-    users: Option<BTreeMap<String, UserRights>>,
-}
+/// Action of a call that only administrators may make.
+pub const ADMIN_CALL: &str = "make this call, which needs the role \"admin\"";
 
 /// Client, as opposed to a cluster node.
 #[derive(Clone)]
@@ -32,75 +22,97 @@ pub struct Caller {
     table: UserTable,
 }
 
-impl UserTable {
-    /// Returns the version in force; `None` before the first policy.
-    pub fn version(&self) -> Option<u64> {
-        self.read().as_ref().map(|policy| policy.version)
+/// Grounds on which a call was admitted, and which it needs to its end.
+pub(crate) struct Admission {
+    caller: Caller,
+    needs_admin: AtomicBool,
+    /// True for etcd's API, which decides once whether a call may use the reserved keys.
+    is_etcd: bool,
+    /// Updates of the table at the last check.
+    checked: AtomicU64,
+}
+
+/// Checks that the sender may make this call, and adds the [`Caller`] to the request. Returns
+/// `None` if users do not apply to it.
+pub(crate) fn admit_user<B>(
+    table: &UserTable,
+    request: &mut Request<B>,
+    class: CallClass,
+) -> Result<Option<Admission>, AccessDenied> {
+    let identity = request.extensions().get::<Identity>();
+    let identity = identity.filter(|it| it.kind != IdentityKind::Node && class != CallClass::Open);
+    let Some(identity) = identity else { return Ok(None) };
+    let caller = Caller { identity: identity.clone(), table: table.clone() };
+    let path = request.uri().path();
+    // Before the check: an update after it must lead to another one.
+    let checked = AtomicU64::new(table.updates());
+    let is_for_admins = !classes::is_for_all_users(class, path);
+    let admission = Admission {
+        caller: caller.clone(),
+        needs_admin: AtomicBool::new(is_for_admins),
+        is_etcd: classes::is_etcd(path),
+        checked,
+    };
+    admission.check()?;
+    if is_for_admins && class == CallClass::Client {
+        caller.record(path);
+    }
+    request.extensions_mut().insert(caller);
+    Ok(Some(admission))
+}
+
+impl Admission {
+    fn check(&self) -> Result<(), AccessDenied> {
+        let is_unrestricted = self.is_etcd && self.caller.restricted_name().is_none();
+        let needs_admin = self.needs_admin.fetch_or(is_unrestricted, Ordering::Relaxed);
+        self.caller.check(|_| if needs_admin { Err(ADMIN_CALL.to_owned()) } else { Ok(()) })
     }
 
-    /// Puts a policy in force, unless a later one is.
-    pub fn update(&self, policy: &AuthPolicy) {
-        if self.version() >= Some(policy.version) {
-            return;
+    /// Fails once the caller has lost these grounds. It may have other rights, so the status asks
+    /// for a new call, which is judged on its own.
+    pub(crate) fn renew<'a>(&self, call: impl FnOnce() -> &'a str) -> Result<(), Status> {
+        let updates = self.caller.table.updates();
+        if updates != self.checked.load(Ordering::Relaxed) {
+            self.check().map_err(|denied| {
+                audit::refused_command(call(), &denied);
+                Status::unavailable("the caller's rights have changed during this call: call again")
+            })?;
+            self.checked.store(updates, Ordering::Relaxed);
         }
-        let rights = |user: &String| Some((user.clone(), policy.rights_of(user)?));
-        let users = policy.is_enabled.then(|| policy.users.keys().filter_map(rights).collect());
-        let enforced = EnforcedPolicy { version: policy.version, users };
-        *self.0.write().ignore_poison() = Some(enforced);
-        if policy.version > 0 {
-            info!(version = policy.version, enabled = policy.is_enabled, "loaded users and roles");
-        }
-    }
-
-    /// Checks that the sender may make this call, and adds the [`Caller`] to the request.
-    pub(crate) fn admit<B>(&self, request: &mut Request<B>) -> Result<(), AccessDenied> {
-        let identity = request.extensions().get::<Identity>();
-        let Some(identity) = identity.filter(|it| it.kind != IdentityKind::Node) else {
-            return Ok(());
-        };
-        let path = request.uri().path();
-        let table = self.clone();
-        let class = classes::class_of(request.method(), path);
-        if class == Some(CallClass::Open) {
-            return Ok(());
-        }
-        let caller = Caller { identity: identity.clone(), table };
-        caller.check(|_| {
-            if class.is_some_and(|class| classes::is_for_all_users(class, path)) {
-                Ok(())
-            } else {
-                Err(ADMIN_CALL.to_owned())
-            }
-        })?;
-        request.extensions_mut().insert(caller);
         Ok(())
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Option<EnforcedPolicy>> {
-        self.0.read().ignore_poison()
     }
 }
 
-/// Action of a call that only administrators may make.
-pub const ADMIN_CALL: &str = "make this call, which needs the role \"admin\"";
-
 impl Caller {
-    /// Checks an action against the current rights. `allows` is not asked about administrators, nor
-    /// while the policy is disabled. Its error names what the user may not do.
+    /// Checks an action of a call, like [`Self::check`], and records a refusal in the audit log.
+    pub fn authorize(
+        &self,
+        call: &str,
+        allows: impl FnOnce(&UserRights) -> Result<(), String>,
+    ) -> Result<(), AccessDenied> {
+        self.check(allows).inspect_err(|denied| audit::refused_command(call, denied))
+    }
+
+    /// Asks whether the current rights [allow](UserTable::check) an action.
     pub fn check(
         &self,
         allows: impl FnOnce(&UserRights) -> Result<(), String>,
     ) -> Result<(), AccessDenied> {
-        let policy = self.table.read();
-        let Some(users) = &policy.as_ref().ok_or(AccessDenied::UsersUnknown)?.users else {
-            return Ok(());
-        };
-        match users.get(&*self.identity.name) {
-            None => Err(AccessDenied::NoUser(self.identity.clone())),
-            Some(rights) if rights.is_admin() => Ok(()),
-            Some(rights) => allows(rights)
-                .map_err(|action| AccessDenied::NoRight(self.identity.clone(), action)),
-        }
+        self.table.check(&self.identity.name, allows).map_err(|refusal| match refusal {
+            UserRefusal::UsersUnknown => AccessDenied::UsersUnknown,
+            UserRefusal::NoUser => AccessDenied::NoUser(self.identity.clone()),
+            UserRefusal::NoRight(action) => AccessDenied::NoRight(self.identity.clone(), action),
+        })
+    }
+
+    /// Records an admitted call that needs the role `admin` in the audit log.
+    pub fn record(&self, call: &str) {
+        audit::admitted_admin_call(&self.identity, call);
+    }
+
+    /// Records that a service has refused an action by rules of its own.
+    pub fn record_refusal(&self, call: &str, action: &str) {
+        audit::refused_command(call, &AccessDenied::NoRight(self.identity.clone(), action.into()));
     }
 
     /// Returns the start of the stored names of its GC barriers. A user who is no administrator has

@@ -19,7 +19,7 @@ use kiva_base::clock::with_timeout;
 use kiva_base::{IgnorePoison, RegionError};
 use tonic::{Code, Status};
 
-use crate::access;
+use crate::access::{self, Admission};
 use crate::call_deadline::client_timeout;
 use crate::grpc::gateway::{TXN_GRPC_PREFIX, error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
@@ -43,6 +43,8 @@ pub struct CallMemory {
     /// Timeout of the client, if it has named one.
     pub(crate) timeout: Option<Duration>,
     method: OnceLock<Option<&'static MethodInfo>>,
+    /// Set for the call of a user.
+    admission: OnceLock<Admission>,
     state: Mutex<CallState>,
 }
 
@@ -85,6 +87,7 @@ impl CallMemory {
             is_batch: request.uri().path() == BATCH_COMMANDS,
             timeout: client_timeout(request.headers()),
             method: OnceLock::new(),
+            admission: OnceLock::new(),
             state: Mutex::default(),
         });
         let is_txn = call.path().starts_with(TXN_GRPC_PREFIX);
@@ -124,6 +127,22 @@ impl CallMemory {
     /// Returns true for a call that only nodes make.
     pub(crate) fn is_between_nodes(&self) -> bool {
         self.is_grpc && access::is_node_method(self.path())
+    }
+
+    /// Makes the rest of the call depend on the rights with which it was admitted.
+    pub(crate) fn set_admission(&self, admission: Admission) {
+        self.admission.get_or_init(|| admission);
+    }
+
+    /// Returns true if it does.
+    pub(crate) fn has_admission(&self) -> bool {
+        self.admission.get().is_some()
+    }
+
+    /// Fails if the caller has lost those rights.
+    pub(crate) fn check_rights(&self) -> Result<(), Status> {
+        let name = || self.method().map_or("an HTTP request", |method| method.path);
+        self.admission.get().map_or(Ok(()), |admission| admission.renew(name))
     }
 
     /// Refuses a message that is too large for a client without a certificate.

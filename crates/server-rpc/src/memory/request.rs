@@ -252,7 +252,12 @@ impl<B: ArrivingBody> HttpBody for CountedRequest<B> {
             return Poll::Ready(reserved.map(|()| frame).map_err(BoxError::from).transpose());
         }
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        match Pin::new(body).poll_frame(context) {
+        let polled = Pin::new(body).poll_frame(context);
+        // A client may hold back any part of its request, and so decide when that is executed.
+        if polled.is_ready() {
+            self.call.check_rights().map_err(|revoked| self.call.refuse(revoked))?;
+        }
+        match polled {
             Poll::Ready(Some(Ok(frame))) => {
                 let need = match frame.data_ref() {
                     Some(chunk) => self.on_chunk(chunk)?,

@@ -91,6 +91,19 @@ impl CountedResponse {
         })
     }
 
+    /// Replaces the rest of a stream by a status.
+    fn end_with(
+        &mut self,
+        status: Status,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        self.deadline = None;
+        self.pause = None;
+        self.body =
+            if self.call.is_grpc { only_status(status) } else { error_line(&status).into() };
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
     fn poll_counted(
         &mut self,
         context: &mut Context<'_>,
@@ -114,6 +127,12 @@ impl CountedResponse {
             },
             end => return Poll::Ready(end),
         };
+        if self.call.has_admission()
+            && self.is_stream()
+            && let Err(revoked) = self.call.check_rights()
+        {
+            return self.end_with(revoked, context);
+        }
         match self.count(chunk) {
             Ok(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Err(busy) => {
@@ -137,11 +156,7 @@ impl HttpBody for CountedResponse {
         // A stream that waits is between two messages, where it can end.
         let (Poll::Pending, Some(deadline)) = (&polled, &mut this.deadline) else { return polled };
         let status = ready!(deadline.poll(this.call.connection.clock(), context));
-        this.deadline = None;
-        this.pause = None;
-        this.body =
-            if this.call.is_grpc { only_status(status) } else { error_line(&status).into() };
-        Pin::new(&mut this.body).poll_frame(context)
+        this.end_with(status, context)
     }
 
     fn is_end_stream(&self) -> bool {

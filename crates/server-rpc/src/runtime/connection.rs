@@ -124,6 +124,7 @@ pub(super) async fn handle_connection(
         }
     };
     let served = async {
+        open.guard.wait_for_users(open.port_service.users.as_ref()).await;
         let mut stream = CountedSocket { socket: stream, memory: open.memory.clone() };
         let first = tokio::select! {
             first = read_preface(&mut stream) => first?,
@@ -276,7 +277,7 @@ impl OpenConnection {
         let front = self.port_service.front.as_ref();
         let origin =
             front.and_then(|it| cors::take_origin(it.cors_origins(), request.headers_mut()));
-        let mut served = match self.admit(&mut request) {
+        let mut served = match self.admit(&mut request, &call) {
             Ok(()) if origin.is_some() && request.method() == Method::OPTIONS => {
                 ready(Ok(Response::default())).boxed()
             }
@@ -324,8 +325,10 @@ impl OpenConnection {
         }
     }
 
-    fn admit<B>(&self, request: &mut Request<B>) -> Result<(), AccessDenied> {
-        self.guard.admit(request, self.port_service.users.as_ref())?;
+    fn admit<B>(&self, request: &mut Request<B>, call: &CallMemory) -> Result<(), AccessDenied> {
+        if let Some(admission) = self.guard.admit(request, self.port_service.users.as_ref())? {
+            call.set_admission(admission);
+        }
         let Some(slot) = &self.slot else { return Ok(()) };
         slot.on_call(|| self.guard.caller(request)).map_err(|limit| {
             warn_of_limit(&self.limits, "refusing the calls of a new client");

@@ -21,12 +21,12 @@ use tracing::{debug, error, info, warn};
 use super::ConnectionCount;
 use super::connections::CallerKind;
 use super::front::{Affinity, MovableSocket};
-use crate::access::{self, AccessDenied, CallClass, UserTable};
+use crate::access::{self, AccessDenied, Admission, CallClass, UserTable};
 use crate::clock::SystemClock;
 use crate::grpc::STORE_AGENT;
 use crate::limits::{
     CERTIFICATE_RELOAD_INTERVAL, EXPIRY_WARNING_AHEAD, EXPIRY_WARNING_INTERVAL, HANDSHAKE_TIMEOUT,
-    REFUSAL_LOG_INTERVAL, REFUSED_BYTES_MAX,
+    REFUSAL_LOG_INTERVAL, REFUSED_BYTES_MAX, USERS_CHECK_INTERVAL, USERS_WAIT_MAX,
 };
 use crate::throttle::is_due;
 
@@ -188,25 +188,33 @@ impl RequestGuard {
     }
 
     /// Checks a request, and adds the identity of its sender. In [`TlsMode::Accept`] a missing
-    /// right is only logged.
+    /// right is only logged. Returns what the call needs to go on, if it is that of a user.
     pub(super) fn admit<B>(
         &self,
         request: &mut Request<B>,
         users: Option<&UserTable>,
-    ) -> Result<(), AccessDenied> {
+    ) -> Result<Option<Admission>, AccessDenied> {
         if let Err(denied) = access::check_origin(request) {
             self.log(request, &denied, "refused a request");
             return Err(denied);
         }
-        let Some(mode) = self.rights else { return Ok(()) };
+        let Some(mode) = self.rights else { return Ok(None) };
         if mode == TlsMode::Accept {
             request.extensions_mut().insert(access::NotEnforced);
         }
         let by_call = access::authorize(request, self.identity.as_ref());
-        let by_user = |class| users.map_or(Ok(()), |users| users.admit(request)).map(|()| class);
+        let by_user = |class| {
+            let admission = users.map_or(Ok(None), |it| access::admit_user(it, request, class))?;
+            Ok((class, admission))
+        };
         match (by_call.and_then(by_user), mode) {
-            (Ok(CallClass::Operate), _) => self.audit(request),
-            (Ok(_), _) | (Err(AccessDenied::UnknownPath { .. }), TlsMode::Accept) => {}
+            (Ok((class, admission)), _) => {
+                if class == CallClass::Operate {
+                    self.audit(request);
+                }
+                return Ok(admission.filter(|_| mode == TlsMode::Required));
+            }
+            (Err(AccessDenied::UnknownPath { .. }), TlsMode::Accept) => {}
             (Err(unknown @ AccessDenied::UnknownPath { .. }), _) => return Err(unknown),
             (Err(denied), TlsMode::Accept) => {
                 self.log(request, &denied, "serving a request that `required` will refuse");
@@ -216,7 +224,17 @@ impl RequestGuard {
                 return Err(denied);
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Waits a moment if the server would refuse this client only because it has just started.
+    pub(super) async fn wait_for_users(&self, users: Option<&UserTable>) {
+        let is_user = self.identity.as_ref().is_some_and(|it| it.kind != IdentityKind::Node);
+        let Some(users) = users.filter(|_| is_user) else { return };
+        let deadline = SystemClock.now() + USERS_WAIT_MAX;
+        while users.version().is_none() && SystemClock.now() < deadline {
+            SystemClock.sleep(USERS_CHECK_INTERVAL).await;
+        }
     }
 
     /// Records a call of class operate, where it enters the cluster.

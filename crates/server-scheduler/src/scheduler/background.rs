@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::future::select_all;
 use kiva_base::clock::BoxFuture;
 use kiva_control::member::{MemberAgent, MemberError};
+use kiva_control::users::PolicyFollower;
 use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::{Shutdown, ShutdownTrigger};
 use tokio::sync::watch;
@@ -28,7 +29,13 @@ pub(super) struct MemberTask {
 
 impl MemberTask {
     /// Runs until `end` is requested or the member is removed; then `alive` is dropped.
-    pub(super) async fn run(self, mut stop: Shutdown, mut end: Shutdown, alive: ShutdownTrigger) {
+    pub(super) async fn run(
+        self,
+        users: Option<PolicyFollower>,
+        mut stop: Shutdown,
+        mut end: Shutdown,
+        alive: ShutdownTrigger,
+    ) {
         let _alive = alive;
         let leading = async {
             let outcome = self.agent.run(&|leader| self.port.on_leader_change(leader)).await;
@@ -44,11 +51,15 @@ impl MemberTask {
             self.port.end_streams();
             end.requested().await;
         };
+        let following = async {
+            let Some(users) = users else { return std::future::pending().await };
+            match users.run().await {}
+        };
         let ends: [BoxFuture<'_, ()>; 5] = [
             Box::pin(migration::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
             Box::pin(self.port.warn_without_leader()),
-            Box::pin(self.port.refresh_users()),
+            Box::pin(following),
             Box::pin(stopping),
         ];
         select_all(ends).await;

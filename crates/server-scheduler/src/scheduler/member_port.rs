@@ -12,7 +12,6 @@ use kiva_server_rpc::runtime::{self, PortService, ShutdownTrigger};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::users::MemberUsers;
 use crate::http;
 use crate::leader_proxy::{AddressLookup, LeaderRoute};
 use crate::limits::LEADER_WAIT_MAX;
@@ -30,7 +29,6 @@ struct Shared {
     /// Engine with the applied list of members.
     engine: Arc<dyn Engine>,
     etcd: EtcdHandle,
-    users: Option<MemberUsers>,
     dialer: Dialer,
     reported_version: Arc<str>,
     route: watch::Sender<LeaderRoute>,
@@ -53,7 +51,6 @@ impl MemberPort {
         me: StoreId,
         engine: Arc<dyn Engine>,
         etcd: EtcdHandle,
-        users: Option<MemberUsers>,
         dialer: Dialer,
         reported_version: Arc<str>,
         route: watch::Sender<LeaderRoute>,
@@ -66,7 +63,6 @@ impl MemberPort {
                 me,
                 engine,
                 etcd,
-                users,
                 dialer,
                 reported_version,
                 route,
@@ -84,10 +80,6 @@ impl MemberPort {
     /// Sends the clients to the new leader.
     pub(super) fn on_leader_change(&self, leader: KnownLeader) {
         let shared = &self.shared;
-        // After a crash the records have only now caught up with the log.
-        if let Some(users) = &shared.users {
-            users.refresh();
-        }
         let mut term = self.term();
         let (leads, route) = match leader {
             KnownLeader::Loading(answers) => {
@@ -139,14 +131,6 @@ impl MemberPort {
             };
             tracing::warn!(%why, "the scheduler has no leader");
             let _ = changes.wait_for(|route| !is_without_leader(route)).await.map(drop);
-        }
-    }
-
-    /// Keeps the users and roles of this member up to date. Never returns.
-    pub(super) async fn refresh_users(&self) {
-        match &self.shared.users {
-            Some(users) => users.run().await,
-            None => std::future::pending().await,
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::Router as HttpRouter;
 use axum::routing::get_service;
 use futures_util::future::{Either, select};
+use kiva_auth::UserTable;
 use kiva_base::{Clock, ClusterId};
 use kiva_control::gc::GcPort;
 use kiva_control::limits::MEMBER_TICK;
@@ -16,6 +17,7 @@ use kiva_control::member::{
     self, Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig, MemberLogFacts,
     MemberOptions, MemberPorts,
 };
+use kiva_control::users::{PolicyFollower, member_table};
 use kiva_engine::Engine;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_net::{Dialer, Listener};
@@ -57,7 +59,7 @@ use super::gc::LeaderGc;
 use super::grpc::GrpcMemberCalls;
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
-use super::users::MemberUsers;
+use super::users::MemberPolicySource;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
@@ -76,7 +78,7 @@ pub(super) struct MemberStart<'a> {
     engine: Arc<TreeEngine>,
     etcd: EtcdHandle,
     /// `None` without TLS, and in a standalone etcd, which has only its own users.
-    users: Option<MemberUsers>,
+    users: Option<UserTable>,
     stop: Shutdown,
     /// Signal for the port of the other members, which the last requests of clients need.
     peers_end: Shutdown,
@@ -142,7 +144,7 @@ impl<'a> MemberStart<'a> {
         }
         let mut etcd = config.etcd.clone();
         let has_users = !etcd.is_standalone() && matches!(dialer, Dialer::Tls(_));
-        let users = has_users.then(|| MemberUsers::load(engine.clone()));
+        let users = has_users.then(|| member_table(&*engine));
         etcd.has_certificate_users |= has_users;
         let etcd = EtcdHost::new(etcd, stop.clone());
         let clock = Arc::new(SystemClock);
@@ -344,7 +346,7 @@ impl<'a> MemberStart<'a> {
             let page = self.status_page(proxy.clone()).routes();
             page.merge(super::pd_probes::routes(&self.monitor)).merge(self.monitor.debug_routes())
         };
-        let users = self.users.as_ref().map(|users| users.table.clone());
+        let users = self.users.clone();
         let connections = self.config.connections;
         let txn = self.txn_host();
         let make = move || {
@@ -393,7 +395,6 @@ impl<'a> MemberStart<'a> {
             ident.store,
             engine,
             self.etcd.clone(),
-            self.users.clone(),
             dialer,
             self.config.reported_version.as_str().into(),
             route,
@@ -401,6 +402,17 @@ impl<'a> MemberStart<'a> {
         replica.watch_storage(&self.monitor);
         super::metrics::register(&self.etcd, replica.router.clone(), port.scheduler());
         port
+    }
+
+    /// Returns the task that keeps the users and roles up to date, if this member has any.
+    pub(super) fn policy_follower(
+        &self,
+        ident: StoreIdent,
+        leader: LeaderProxy,
+    ) -> Option<PolicyFollower> {
+        let source = Box::new(MemberPolicySource { leader, ident });
+        let follower = PolicyFollower::new(source, self.users.clone()?, self.clock.clone());
+        Some(follower.saving_to(self.engine.clone(), Arc::new(RuntimePool)))
     }
 
     /// Starts to take part in elections. Returns a trigger that ends the background work, and the
@@ -411,12 +423,13 @@ impl<'a> MemberStart<'a> {
         agent: Arc<MemberAgent>,
         port: MemberPort,
         peer_route: watch::Sender<LeaderRoute>,
+        users: Option<PolicyFollower>,
         outcome: MemberEnd,
     ) -> (ShutdownTrigger, Shutdown) {
         let (background_end, end) = shutdown();
         let (alive, ended) = shutdown();
         let task = MemberTask { agent, port, peer_route, etcd: self.etcd, outcome };
-        let work = task.run(self.stop, end, alive);
+        let work = task.run(users, self.stop, end, alive);
         background.spawn(self.monitor.supervisor().task("the background work of the member", work));
         (background_end, ended)
     }

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use tower::ServiceExt;
 
 use super::debug_files;
+use crate::cluster_status::Reader;
 use crate::leader_proxy::LeaderProxy;
 use crate::limits::{STATUS_SIZE_MAX, STATUS_TIMEOUT};
 
@@ -60,9 +61,10 @@ impl StatusPage {
 
     /// Returns the document as JSON, or the response of a leader that refuses.
     async fn document(self, request: Request) -> Result<Bytes, Response> {
+        let reader = Reader::of(request.extensions());
         match self.ask_leader(JSON_PATH, request).await? {
             Some(document) => Ok(document),
-            None => Ok(serde_json::to_vec(&self.own_document()).unwrap_or_default().into()),
+            None => Ok(serde_json::to_vec(&self.own_document(reader)).unwrap_or_default().into()),
         }
     }
 
@@ -92,7 +94,7 @@ impl StatusPage {
         timeout(STATUS_TIMEOUT, asking).await.unwrap_or(Ok(None))
     }
 
-    fn own_document(&self) -> StatusDocument {
+    fn own_document(&self, reader: Reader) -> StatusDocument {
         let summary = |member: &Member| MemberSummary {
             id: member.id.get(),
             name: member.name.clone(),
@@ -109,7 +111,7 @@ impl StatusPage {
             hung_disk: self.machine.hung_disk().map(|disk| disk.to_string()),
             ..MachineFacts::default()
         };
-        let mut events = debug_files::events(&*snapshot).unwrap_or_default();
+        let mut events = reader.events(debug_files::events(&*snapshot).unwrap_or_default());
         events.truncate(ROWS_MAX);
         StatusDocument { events, ..without_leader(cluster, SystemClock.wall_ms(), members, &own) }
     }
@@ -126,11 +128,13 @@ async fn json(State(page): State<StatusPage>, request: Request) -> Result<Respon
 }
 
 async fn events(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
+    let reader = Reader::of(request.extensions());
     if let Some(events) = page.ask_leader(EVENTS_PATH, request).await? {
         return Ok(file("application/json", events));
     }
     let events = debug_files::events(&*page.engine.snapshot());
     let events = events.map_err(|error| bad_gateway(&format!("no leader answers, and {error}")))?;
+    let events = reader.events(events);
     Ok(file("application/json", json!({ "is_current": false, "events": events }).to_string()))
 }
 

@@ -1,47 +1,29 @@
-//! Users and roles that a member enforces: those of the records that it has applied.
+//! Source of the users and roles that a member enforces: the route that its clients take.
 
-use std::sync::Arc;
+use axum::body::Body;
+use axum::http::Request;
+use kiva_api::placement::ClusterNode;
+use kiva_control::users::{PolicyAnswer, PolicySource};
+use kiva_net::{Identity, IdentityKind};
+use kiva_raftstore::meta::StoreIdent;
+use kiva_server_rpc::access::policy_http;
+use tower::ServiceExt;
 
-use kiva_engine::Engine;
-use kiva_scheduler::state::load_auth_policy;
-use kiva_server_rpc::access::UserTable;
-use tokio::time::sleep;
+use crate::leader_proxy::LeaderProxy;
 
-use crate::limits::MEMBER_POLICY_INTERVAL;
-
-/// Loader of the policy. Clones share the table.
-#[derive(Clone)]
-pub(super) struct MemberUsers {
-    pub(super) table: UserTable,
-    engine: Arc<dyn Engine>,
+/// Connection of a member to the leader, which may be this member.
+pub(super) struct MemberPolicySource {
+    pub(super) leader: LeaderProxy,
+    pub(super) ident: StoreIdent,
 }
 
-impl MemberUsers {
-    /// Loads the policy for the first time.
-    pub(super) fn load(engine: Arc<dyn Engine>) -> Self {
-        let users = Self { table: UserTable::default(), engine };
-        users.refresh();
-        users
-    }
-
-    /// Puts the policy of the records in force, if it has changed.
-    pub(super) fn refresh(&self) {
-        match load_auth_policy(&*self.engine.snapshot(), self.table.version()) {
-            Ok(policy) => {
-                if let Some(policy) = &policy {
-                    self.table.update(policy);
-                }
-            }
-            // The member resigns for the same error when it leads.
-            Err(error) => tracing::debug!(%error, "cannot read users and roles"),
-        }
-    }
-
-    /// Refreshes the policy at intervals. Never returns.
-    pub(super) async fn run(&self) {
-        loop {
-            sleep(MEMBER_POLICY_INTERVAL).await;
-            self.refresh();
-        }
+#[tonic::async_trait]
+impl PolicySource for MemberPolicySource {
+    async fn fetch(&self, confirmed: Option<u64>) -> PolicyAnswer {
+        let node = ClusterNode::Member(self.ident.store);
+        let sender = Identity { name: node.to_string().into(), kind: IdentityKind::Node };
+        let request = Request::get(policy_http::question(self.ident.cluster, node, confirmed));
+        let request = request.extension(sender).body(Body::empty())?;
+        policy_http::answer(self.leader.clone().oneshot(request).await?).await
     }
 }

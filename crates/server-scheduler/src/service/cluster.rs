@@ -4,6 +4,8 @@
 
 use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
 use kiva_api::store::RangeChange;
+use kiva_auth::UserRights;
+use kiva_base::api_version::KeyMode;
 use kiva_base::{ClusterVersion, KeyRange, StoreId, Timestamp};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
@@ -12,6 +14,7 @@ use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::OperatorStatus as Progress;
 use kiva_scheduler::{Error, JoinRequest, RegionOrder, RequestError, wire};
+use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::grpc::Served;
 use tonic::{Request, Response, Status};
 
@@ -390,11 +393,23 @@ impl Cluster for SchedulerService {
         &self,
         request: Request<ListRangeChangesRequest>,
     ) -> Served<ListRangeChangesResponse> {
-        let ListRangeChangesRequest { header, since_ts } = request.into_inner();
+        let (_, sender, ListRangeChangesRequest { header, since_ts }) = request.into_parts();
         self.check(&header)?;
         let (header, found) =
             self.respond(self.scheduler.range_changes(Timestamp(since_ts)).await)?;
-        let found = found.flatten();
+        let mut found = found.flatten();
+        if let Some((found, caller)) = found.as_mut().zip(sender.get::<Caller>()) {
+            let clip = |user: &UserRights| {
+                // The bounds of a change are keys, and may be those of another user.
+                found.changes.retain_mut(|change| {
+                    let own = user.granted_part(KeyMode::Txn, &change.range);
+                    change.is_gap() || own.map(|own| change.range = own).is_some()
+                });
+                Ok(())
+            };
+            let clipped = caller.authorize("ListRangeChanges", clip);
+            clipped.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        }
         Ok(Response::new(ListRangeChangesResponse {
             header,
             is_enabled: found.is_some(),

@@ -60,7 +60,6 @@ mod global_config;
 mod leader_streams;
 mod meta_storage;
 mod metadata;
-mod policy;
 mod query_region;
 mod regions;
 mod resource_groups;
@@ -68,7 +67,6 @@ mod scatter;
 mod split;
 mod stream;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -92,7 +90,6 @@ use kiva_server_rpc::call_deadline::client_timeout;
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_server_rpc::runtime::{Shutdown, blocking};
-use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -108,8 +105,6 @@ pub struct SchedulerService {
     pub(super) scheduler: Scheduler,
     pub(super) answers: LeaderAnswers,
     pub(crate) status: StatusSource,
-    /// Version of the users and roles that each store enforces.
-    pub(crate) policy_versions: watch::Sender<BTreeMap<StoreId, u64>>,
     /// Id of the leading member, which is this one.
     leader_id: StoreId,
     leader_streams: LeaderStreams,
@@ -138,12 +133,10 @@ impl SchedulerService {
         let scheduler = answers.scheduler.clone();
         let leader_streams = LeaderStreams::new(answers.clone());
         let status = StatusSource::new(scheduler.clone(), leader_id, dialer.clone());
-        let policy_versions = watch::Sender::default();
         Self {
             scheduler,
             answers,
             status,
-            policy_versions,
             leader_id,
             leader_streams,
             etcd,

@@ -18,6 +18,7 @@ use kiva_control::registration::{
     accept_unreadable, check_directory, first_log_report, register_store, verify_log,
 };
 use kiva_control::store::{ConnectedStore, Registration, StoreData, StoreOptions, StorePorts};
+use kiva_control::users::PolicyFollower;
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
 use kiva_kv::import::Importer;
@@ -57,7 +58,7 @@ use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
-use crate::scheduler_client::{self, ActivityTask, PolicyPoller, SchedulerConnection};
+use crate::scheduler_client::{self, ActivityTask, SchedulerConnection, StorePolicySource};
 use crate::service::health::StoreHealthReporter;
 use crate::service::recovery::RecoveryService;
 use crate::service::replicas::ReplicasService;
@@ -348,15 +349,15 @@ impl<'a> StoreStart<'a> {
 
     /// Fetches the users and roles, so that the first clients need not try again.
     pub(super) fn load_users(&self, background: &BackgroundRuntime, store: &RegisteredStore) {
-        if let Some(poller) = self.policy_poller(store) {
-            background.block_on(async move { poller.poll().await });
+        if let Some(mut follower) = self.policy_follower(store) {
+            background.block_on(async move { follower.poll().await });
         }
     }
 
-    fn policy_poller(&self, store: &RegisteredStore) -> Option<PolicyPoller> {
+    fn policy_follower(&self, store: &RegisteredStore) -> Option<PolicyFollower> {
         let scheduler = store.scheduler.clone();
-        let store = store.ident.store;
-        self.users.clone().map(|users| PolicyPoller { scheduler, store, users })
+        let source = Box::new(StorePolicySource { scheduler, store: store.ident.store });
+        Some(PolicyFollower::new(source, self.users.clone()?, self.clock.clone()))
     }
 
     /// Serves clients and other stores.
@@ -484,7 +485,7 @@ impl<'a> StoreStart<'a> {
         store: RegisteredStore,
         replicas: StoreReplicas,
     ) -> RunningReplicas {
-        let users = OptionFuture::from(self.policy_poller(&store).map(PolicyPoller::run));
+        let users = OptionFuture::from(self.policy_follower(&store).map(PolicyFollower::run));
         let RegisteredStore { ident, scheduler, .. } = store;
         let StoreReplicas { running, executor, agent, .. } = replicas;
         let activity = ActivityTask {

@@ -166,7 +166,8 @@ impl LastMember {
         let log = salvage_log(&self.path)?;
         force_single_voter(&self.engine, &log, (REGION, member), own.last.index)?;
         let state = state::load(&*self.engine.snapshot())?.ok_or(SchedulerOpenError::NoCluster)?;
-        batch.append(&records_of_last_member(&state, member, SystemClock.wall_ms()));
+        let users = state::load_known_policy(&*self.engine.snapshot())?;
+        batch.append(&records_of_last_member(&state, users, member, SystemClock.wall_ms()));
         self.engine.write(&batch)?;
         self.engine.flush()?;
         drop(log);

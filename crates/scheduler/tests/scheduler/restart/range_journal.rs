@@ -64,7 +64,7 @@ fn the_journal_is_complete_from_the_creation_of_the_cluster_up_to_a_recovery() {
     test.clock.advance(Duration::from_secs(3_600));
     let wall_ms = test.clock.wall_ms();
     let survivor = StoreId::new(1).unwrap();
-    test.engine.write(&records_of_last_member(&state, survivor, wall_ms)).unwrap();
+    test.engine.write(&records_of_last_member(&state, None, survivor, wall_ms)).unwrap();
     test.crash(u8::MAX);
     assert!(!test.is_complete_since(Timestamp::new(wall_ms, 0)));
     assert!(test.is_complete_since(test.now()));

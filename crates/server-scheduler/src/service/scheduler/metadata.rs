@@ -6,7 +6,7 @@
 use bytes::{Buf, Bytes};
 use kiva_api::placement::MetadataChange;
 use kiva_base::{KeyRange, successor};
-use kiva_etcd::auth::{INTERNAL, Rights};
+use kiva_etcd::auth::{INTERNAL, ROOT, Rights};
 use kiva_etcd::pb::auth_change::Change;
 use kiva_etcd::pb::{AuthChange, AuthState, Import, KeyValue, Op};
 use kiva_etcd::{EtcdError, EtcdMember, MvccView};
@@ -22,6 +22,8 @@ use crate::limits::METADATA_PAGE_BYTES;
 
 const ETCD_KEY: &[u8] = b"etcd/";
 const ETCD_USERS: &[u8] = b"users-of-etcd";
+/// The same record, which a restore sends ahead of etcd's keys.
+const EARLY_ETCD_USERS: &[u8] = b"early-users-of-etcd";
 /// Keys of etcd's API that count as settings.
 const RESOURCE_GROUPS: &str = "resource_group/";
 /// Those keys, and the state of running processes.
@@ -155,7 +157,7 @@ impl SchedulerService {
         let mut warnings = Vec::new();
         let mut import = Import::default();
         let mut users = None;
-        let policy_before = self.scheduler.auth_policy().version;
+        let has_policy = records.iter().any(|record| record.key.starts_with(b"users/"));
         for MetadataRecord { key, value } in records {
             if key.starts_with(ETCD_KEY) {
                 let version = KeyValue::decode(value).map_err(malformed)?;
@@ -163,6 +165,12 @@ impl SchedulerService {
                 import.kvs.push(KeyValue { key: key.slice(ETCD_KEY.len()..), lease: 0, ..version });
             } else if key == ETCD_USERS {
                 users = Some(AuthState::decode(value).map_err(malformed)?);
+            } else if key == EARLY_ETCD_USERS {
+                // Otherwise they would keep the sender from importing the keys, and follow those.
+                let saved = AuthState::decode(value).map_err(malformed)?;
+                let user = sender.and_then(|sender| saved.users.get(&*sender.name));
+                let is_root = user.is_some_and(|user| user.roles.iter().any(|role| role == ROOT));
+                users = is_root.then_some(saved);
             } else {
                 let key = String::from_utf8_lossy(&key);
                 let name = sender.map(|it| &*it.name);
@@ -171,9 +179,14 @@ impl SchedulerService {
             }
         }
         let policy = self.scheduler.auth_policy();
-        if policy.is_enabled && policy.version > policy_before {
-            for store in self.await_policy(policy.version).await {
-                warnings.push(format!("store {store} does not enforce the users yet"));
+        if has_policy && policy.is_enabled && sender.is_some() {
+            let behind = self.scheduler.await_policy(policy.version).await;
+            if !behind.is_empty() {
+                let behind = Vec::from_iter(behind.iter().map(ToString::to_string)).join(", ");
+                // The restore asks again, and writes no data meanwhile.
+                return Err(Status::unavailable(format!(
+                    "the users are not in force on {behind}: start or remove these nodes"
+                )));
             }
         }
         if import.kvs.is_empty() && users.is_none() {
@@ -190,6 +203,13 @@ impl SchedulerService {
             let own = member.auth(&view).map_err(status)?;
             if !has_users(&own) {
                 let token_key = token_key().map_err(status)?;
+                let name = sender.map(|it| &*it.name);
+                let change = format!(
+                    "Restore {{ users: {}, is_enabled: {} }}",
+                    users.users.len(),
+                    users.is_enabled
+                );
+                tracing::info!(target: "audit", name, change, "changing etcd's users and roles");
                 let change = Some(Change::Replace(AuthState { token_key, ..users }));
                 member.execute(&INTERNAL, Op::Auth(AuthChange { change })).await.map_err(status)?;
             } else if own.users != users.users || own.roles != users.roles {

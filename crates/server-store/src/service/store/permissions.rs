@@ -10,7 +10,16 @@ use kiva_base::api_version::KeyMode::{self, Raw, Txn};
 use kiva_proto::coprocessor::Request as CoprocessorRequest;
 use kiva_proto::kivapb::{QuietRangesRequest, ScanChangesRequest};
 use kiva_proto::kvrpcpb::*;
-use kiva_server_rpc::access::{ADMIN_CALL, AccessDenied, Caller, audit};
+use kiva_server_rpc::access::{ADMIN_CALL, Caller};
+
+/// Requests by which an administrator changes more than the keys that it names. The audit log has
+/// them, besides those of class operate.
+const RECORDED: [&str; 4] = [
+    "PrepareFlashbackToVersionRequest",
+    "FlashbackToVersionRequest",
+    "SplitRegionRequest",
+    "GcRequest",
+];
 
 /// Request with the permissions that it needs from a user who is no administrator.
 pub(super) trait NeedsPermission {
@@ -28,10 +37,11 @@ pub(super) fn check<R: NeedsPermission>(
     request: &R,
 ) -> Result<(), String> {
     let Some(caller) = caller else { return Ok(()) };
-    caller.check(|user| request.check(user)).map_err(|denied: AccessDenied| {
-        audit::refused_command(R::NAME, &denied);
-        denied.to_string()
-    })
+    caller.authorize(R::NAME, |user| request.check(user)).map_err(|it| it.to_string())?;
+    if RECORDED.contains(&R::NAME) {
+        caller.record(R::NAME);
+    }
+    Ok(())
 }
 
 fn keys<'a>(
@@ -104,6 +114,10 @@ macro_rules! permissions {
                 $check
             }
         })+)*
+
+        #[cfg(test)]
+        const CHECKS: &[(&str, tests::EncodedCheck)] =
+            &[$($((stringify!($request), tests::allows::<$request>),)+)*];
     };
 }
 
@@ -172,6 +186,8 @@ permissions! { it, user;
 #[cfg(test)]
 mod tests {
     use kiva_auth::{AuthPolicy, Grant, GrantedKeys};
+    use prost::Message;
+    use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Value};
 
     use super::*;
 
@@ -181,6 +197,79 @@ mod tests {
         let users = [("ann".to_owned(), ["role".to_owned()].into())].into();
         let roles = [("role".to_owned(), [grant].into())].into();
         AuthPolicy { users, roles, ..AuthPolicy::default() }.rights_of("ann").unwrap()
+    }
+
+    pub(super) type EncodedCheck = fn(&[u8]) -> bool;
+
+    /// Returns true if a grant on the keys from `b` to `d` allows an encoded request.
+    pub(super) fn allows<R: NeedsPermission + Message + Default>(request: &[u8]) -> bool {
+        !allowed_by(&R::decode(request).unwrap()).is_empty()
+    }
+
+    /// Fields of bytes that need no permission, with the reason.
+    const UNCHECKED: &[(&str, &str)] = &[
+        (".value .previous_value", "they are no keys"),
+        ("CommitRequest.primary_key", "it only tells whether one of `keys` is the primary"),
+        (
+            "CheckTxnStatusRequest CheckSecondaryLocksRequest ResolveLockRequest CleanupRequest \
+             PessimisticRollbackRequest",
+            "see `resolves_locks`",
+        ),
+    ];
+
+    /// Fills all fields of bytes with granted keys, except the one at the path `outside`. Adds
+    /// their paths to `paths`.
+    fn filled(
+        kind: &MessageDescriptor,
+        (path, outside): (&str, &str),
+        paths: &mut Vec<String>,
+    ) -> DynamicMessage {
+        let mut message = DynamicMessage::new(kind.clone());
+        // Only responses use the error of a pair.
+        for field in kind.fields().filter(|it| !["context", "error"].contains(&it.name())) {
+            let path = format!("{path}.{}", field.name());
+            let value = match field.kind() {
+                Kind::Message(kind) => Value::Message(filled(&kind, (&path, outside), paths)),
+                Kind::Bytes => {
+                    let key = if path == outside { "e" } else { "c" };
+                    paths.push(path);
+                    Value::Bytes(key.into())
+                }
+                _ => continue,
+            };
+            message
+                .set_field(&field, if field.is_list() { Value::List(vec![value]) } else { value });
+        }
+        message
+    }
+
+    /// A new field with keys fails this test until its request checks it.
+    #[test]
+    fn every_field_of_bytes_is_checked_or_has_a_reason() {
+        let pool = DescriptorPool::decode(kiva_proto::FILE_DESCRIPTOR_SET).unwrap();
+        let mut unchecked = Vec::new();
+        for (name, allows) in CHECKS {
+            let is_named = |it: &MessageDescriptor| {
+                let own = it.full_name().replace("coprocessor.", "kvrpcpb.Coprocessor");
+                ["kvrpcpb", "kivapb"]
+                    .iter()
+                    .any(|it| own.eq_ignore_ascii_case(&format!("{it}.{name}")))
+            };
+            let kind = pool.all_messages().find(is_named).expect(name);
+            let request = |outside: &str| {
+                let mut paths = Vec::new();
+                (filled(&kind, (name, outside), &mut paths).encode_to_vec(), paths)
+            };
+            let (_, paths) = request("");
+            unchecked.extend(paths.into_iter().filter(|path| allows(&request(path).0)));
+        }
+        let stated = UNCHECKED.iter().flat_map(|(patterns, _)| patterns.split_whitespace());
+        for pattern in stated {
+            let count = unchecked.len();
+            unchecked.retain(|path| !path.starts_with(pattern) && !path.ends_with(pattern));
+            assert!(unchecked.len() < count, "{pattern} needs no reason");
+        }
+        assert!(unchecked.is_empty(), "check these fields, or state why not: {unchecked:?}");
     }
 
     /// Returns the grants that allow a request.
