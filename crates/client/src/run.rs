@@ -68,7 +68,7 @@ impl Client {
                 },
                 Err(error) => Box::pin(restart_cause(&mut txn, error)).await?,
             };
-            Box::pin(attempts.prepare_next(txn, error)).await?;
+            Box::pin(attempts.prepare_next(txn, error, |_| true)).await?;
         }
     }
 
@@ -87,6 +87,16 @@ impl Client {
         &self,
         body: impl Fn(&mut Transaction),
     ) -> Result<Option<Timestamp>, CommitError> {
+        self.write_reserving(body, |_| true).await
+    }
+
+    /// Like [`Self::write`], for a server that acts for a user. An attempt after a conflict
+    /// reserves its ranges only if `may_reserve` allows that: they may be wider than its keys.
+    pub async fn write_reserving(
+        &self,
+        body: impl Fn(&mut Transaction),
+        may_reserve: impl Fn(&Priority) -> bool,
+    ) -> Result<Option<Timestamp>, CommitError> {
         let mut attempts = Attempts::new(self, IsolationLevel::Snapshot);
         loop {
             let mut txn = attempts.begin().await.map_err(|error| match error {
@@ -97,7 +107,7 @@ impl Client {
             body(&mut txn);
             match txn.commit_and_settle().await {
                 Ok(commit_ts) => return Ok(commit_ts),
-                Err(error) => Box::pin(attempts.prepare_next(txn, error)).await?,
+                Err(error) => Box::pin(attempts.prepare_next(txn, error, &may_reserve)).await?,
             }
         }
     }
@@ -133,6 +143,7 @@ impl<'c> Attempts<'c> {
         &mut self,
         txn: Transaction,
         error: CommitError,
+        may_reserve: impl Fn(&Priority) -> bool,
     ) -> Result<(), CommitError> {
         let cause = RetryCause::Refused(Box::new(match &error {
             CommitError::Conflict(cause) | CommitError::RolledBack(cause) => cause.clone(),
@@ -145,7 +156,14 @@ impl<'c> Attempts<'c> {
             self.was_rolled_back = true;
             self.retry.backoff.renew(self.client.core.clock.now());
         }
-        let priority = txn.priority(self.priority.as_ref());
+        let mut priority = txn.priority(self.priority.as_ref());
+        if !may_reserve(&priority) {
+            if let Some(earlier) = &self.priority {
+                self.client.release(earlier);
+            }
+            priority =
+                Priority { age: priority.age, losses: priority.losses, ..Priority::default() };
+        }
         let priority = self.priority.insert(priority);
         // Older rivals may be waiting for its locks.
         txn.rollback();

@@ -7,9 +7,8 @@ use kiva_auth::UserRights;
 use kiva_base::api_version::KeyMode::Txn;
 use kiva_base::key::prefix_end;
 use kiva_base::{Key, KeyRange};
-use kiva_client::Priority;
-use kiva_server_rpc::access::{AccessDenied, Caller, audit};
-use kiva_txn_service::{KeyWrite, TxnError, ValidCommit};
+use kiva_server_rpc::access::Caller;
+use kiva_txn_service::{KeyUse, MayReserve, TxnError, ValidCommit};
 
 use crate::keyspaces::Keyspace;
 
@@ -27,25 +26,23 @@ pub(crate) fn check(
     call: &str,
     allows: impl FnOnce(&KeyRights<'_>) -> Result<(), String>,
 ) -> Result<(), TxnError> {
-    ask(caller, keyspace, allows).map_err(|denied| {
-        audit::refused_command(call, &denied);
-        TxnError::Denied(denied.to_string())
-    })
-}
-
-/// Returns true if the caller may keep others from the ranges of a token.
-pub(crate) fn may_reserve(caller: Option<&Caller>, keyspace: &Keyspace, claim: &Priority) -> bool {
-    let mut ranges = claim.reads.iter().chain(&claim.writes);
-    ask(caller, keyspace, |rights| ranges.try_for_each(|it| rights.range(ReadWrite, it))).is_ok()
-}
-
-fn ask(
-    caller: Option<&Caller>,
-    keyspace: &Keyspace,
-    allows: impl FnOnce(&KeyRights<'_>) -> Result<(), String>,
-) -> Result<(), AccessDenied> {
     let Some(caller) = caller else { return Ok(()) };
-    caller.check(|user| allows(&KeyRights { user, prefix: &keyspace.prefix }))
+    let checked =
+        caller.authorize(call, |user| allows(&KeyRights { user, prefix: &keyspace.prefix }));
+    checked.map_err(|denied| TxnError::Denied(denied.to_string()))
+}
+
+/// Returns the test whether the caller may keep others from the ranges of a claim.
+pub(crate) fn may_reserve(caller: Option<&Caller>, keyspace: &Keyspace) -> MayReserve {
+    let Some(caller) = caller.cloned() else { return Box::new(|_| true) };
+    let prefix = keyspace.prefix.clone();
+    Box::new(move |claim| {
+        let mut ranges = claim.reads.iter().chain(&claim.writes);
+        let allows = |user: &UserRights| {
+            ranges.try_for_each(|it| KeyRights { user, prefix: &prefix }.range(ReadWrite, it))
+        };
+        caller.check(allows).is_ok()
+    })
 }
 
 impl KeyRights<'_> {
@@ -69,18 +66,14 @@ impl KeyRights<'_> {
         }
     }
 
-    /// Checks the writes of a commit, and its reads, because a conflict tells that they changed.
+    /// Checks the keys that a commit reads and writes.
     pub(crate) fn commit(&self, commit: &ValidCommit) -> Result<(), String> {
-        for (key, write) in &commit.writes {
-            let permission = match write {
-                KeyWrite::Put(_) | KeyWrite::Delete | KeyWrite::PutCommitTs => Write,
-                // Their errors tell about the old value.
-                KeyWrite::Add(_) | KeyWrite::Min(_) | KeyWrite::Max(_) => ReadWrite,
-            };
-            self.key(permission, key)?;
-        }
-        commit.read_keys.iter().try_for_each(|key| self.key(Read, key))?;
-        commit.read_ranges.iter().try_for_each(|range| self.range(Read, range))
+        commit.key_uses().try_for_each(|used| match used {
+            KeyUse::Read(key) => self.key(Read, key),
+            KeyUse::ReadRange(range) => self.range(Read, range),
+            KeyUse::Write(key) => self.key(Write, key),
+            KeyUse::Update(key) => self.key(ReadWrite, key),
+        })
     }
 
     fn wire<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {

@@ -53,7 +53,7 @@ impl TxnService {
         let priority = wire::priority(&request.retry)?;
         let keyspace = self.keyspace(&request.keyspace).await?;
         let caller = origin.caller.as_ref();
-        let priority = priority.filter(|it| rights::may_reserve(caller, &keyspace, it));
+        let priority = priority.filter(rights::may_reserve(caller, &keyspace));
         let start_ts = self.until_shutdown(begin(&keyspace.client, priority)).await?;
         Ok(BeginResponse { start_ts: start_ts.0 })
     }

@@ -57,8 +57,24 @@ pub struct CommitAttempt {
     client: Client,
     /// Claim of the token; `None` in a first attempt.
     earlier: Option<Priority>,
+    may_reserve: MayReserve,
     /// False if the caller has no right to it, or needs it for its next attempt.
     ends_reservation: bool,
+}
+
+/// Test whether the caller has the right to reserve the ranges of a claim.
+pub type MayReserve = Box<dyn Fn(&Priority) -> bool + Send + Sync>;
+
+/// Use that a commit makes of some keys.
+pub enum KeyUse<'a> {
+    /// A conflict tells that the key has changed.
+    Read(&'a Key),
+    /// The same for a range.
+    ReadRange(&'a KeyRange),
+    /// The key is written without a look at its value.
+    Write(&'a Key),
+    /// The key is written, and an error tells about its value.
+    Update(&'a Key),
 }
 
 /// Transactions that one server has recently been asked to commit.
@@ -76,6 +92,19 @@ impl ValidCommit {
     /// Returns true if it has reads to validate.
     pub fn has_reads(&self) -> bool {
         !self.read_keys.is_empty() || !self.read_ranges.is_empty()
+    }
+
+    /// Returns the keys that it reads and writes.
+    pub fn key_uses(&self) -> impl Iterator<Item = KeyUse<'_>> {
+        // Without `..`, so that a new field has to be judged here. The scanned ranges only become
+        // part of a claim, and each claim is checked as a whole before it reserves anything.
+        let Self { start_ts: _, writes, read_keys, read_ranges, scanned: _ } = self;
+        let writes = writes.iter().map(|(key, write)| match write {
+            KeyWrite::Put(_) | KeyWrite::Delete | KeyWrite::PutCommitTs => KeyUse::Write(key),
+            KeyWrite::Add(_) | KeyWrite::Min(_) | KeyWrite::Max(_) => KeyUse::Update(key),
+        });
+        let reads = read_keys.iter().map(KeyUse::Read);
+        writes.chain(reads).chain(read_ranges.iter().map(KeyUse::ReadRange))
     }
 
     /// Repeats in `txn` what the caller has done.
@@ -119,9 +148,9 @@ impl ValidSettle {
 }
 
 impl CommitAttempt {
-    /// Creates an attempt. `may_reserve` is false if the caller has no right to its token's keys.
-    pub fn new(client: Client, earlier: Option<Priority>, may_reserve: bool) -> Self {
-        Self { client, earlier, ends_reservation: may_reserve }
+    /// Creates an attempt.
+    pub fn new(client: Client, earlier: Option<Priority>, may_reserve: MayReserve) -> Self {
+        Self { client, ends_reservation: earlier.iter().any(&may_reserve), earlier, may_reserve }
     }
 
     /// Commits, and returns the commit timestamp. A dropped call leaves its locks.
@@ -131,7 +160,8 @@ impl CommitAttempt {
         seen: &SeenCommits,
     ) -> Result<Option<Timestamp>, TxnError> {
         let Some(start_ts) = commit.start_ts else {
-            let written = self.client.write(|txn| commit.replay(txn)).await;
+            let replay = |txn: &mut Transaction| commit.replay(txn);
+            let written = self.client.write_reserving(replay, &self.may_reserve).await;
             return written.map_err(|error| TxnError::of_commit(error, || None));
         };
         let isolation = if commit.has_reads() {

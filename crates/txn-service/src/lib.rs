@@ -16,7 +16,9 @@ mod read;
 mod scan;
 pub mod token;
 
-pub use commit::{CommitAttempt, KeyWrite, SeenCommits, ValidCommit, ValidSettle};
+pub use commit::{
+    CommitAttempt, KeyUse, KeyWrite, MayReserve, SeenCommits, ValidCommit, ValidSettle,
+};
 pub use error::TxnError;
 pub use read::{ReadPairs, ValidGet, begin, pair_size};
 pub use scan::ValidScan;

@@ -20,7 +20,7 @@ impl TxnService {
         let earlier = wire::priority(&request.retry)?;
         let keyspace = self.keyspace(&request.keyspace).await?;
         let caller = origin.caller.as_ref();
-        let may_reserve = earlier.iter().any(|it| rights::may_reserve(caller, &keyspace, it));
+        let may_reserve = rights::may_reserve(caller, &keyspace);
         let attempt = CommitAttempt::new(keyspace.client.clone(), earlier, may_reserve);
         let start_ts = request.start_ts;
         let size = memory_of(&request);

@@ -61,7 +61,11 @@ impl SwarmClient {
             }
         }
         // A commit without mutations gives up the reservation.
-        drop(CommitAttempt::new(txn.draw_server().client.clone(), txn.priority, true));
+        drop(CommitAttempt::new(
+            txn.draw_server().client.clone(),
+            txn.priority,
+            Box::new(|_| true),
+        ));
     }
 }
 
@@ -131,7 +135,11 @@ impl<'a> ServiceTxn<'a> {
             let server = self.draw_server();
             let delay = Duration::from_micros(copy << self.caller.client.rng.number(8..19));
             let clock = self.caller.client.clock.clone();
-            let request = CommitAttempt::new(server.client.clone(), self.priority.clone(), true);
+            let request = CommitAttempt::new(
+                server.client.clone(),
+                self.priority.clone(),
+                Box::new(|_| true),
+            );
             let commit = commit.clone();
             async move {
                 clock.sleep(delay).await;
