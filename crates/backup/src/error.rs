@@ -2,8 +2,8 @@
 
 use kiva_base::Timestamp;
 use kiva_client::{
-    ApiVersion, CommitError, ConnectError, FeedError, GcBarrierError, Key, RawError,
-    RawSnapshotError, SchedulerError, TxnReadError,
+    ApiVersion, CommitError, ConnectError, FeedError, GaveUp, GcBarrierError, Key, RawError,
+    RawSnapshotError, RetryCause, SchedulerError, TxnReadError,
 };
 
 use crate::time::format_time;
@@ -212,6 +212,15 @@ impl From<TxnReadError> for BackupError {
     fn from(error: TxnReadError) -> Self {
         match error {
             TxnReadError::TooOld { as_of } => Self::Collected(as_of),
+            // Its owner chooses the TTL, so the lock may stay for years.
+            TxnReadError::GaveUp(GaveUp { last: RetryCause::Locked(lock), .. }) => {
+                Self::Unavailable(format!(
+                    "transaction {start_ts} keeps the key \"{key}\" locked: if its client is gone, \
+                     end it with `kiva ctl txn settle {start_ts} KEY`",
+                    start_ts = lock.start_ts.0,
+                    key = lock.key.escaped(),
+                ))
+            }
             error => Self::of_client(&error, error.is_retryable()),
         }
     }

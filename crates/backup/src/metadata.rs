@@ -16,6 +16,10 @@ use crate::manifest::{BackupKind, BackupManifest, DataFile, MetadataFiles};
 use crate::record::{BackupRecord, batches};
 use crate::scope::BackupScope;
 
+/// Key of the users and roles.
+pub(crate) const USERS: &str = "users/all";
+/// Key of those of etcd's API.
+pub(crate) const ETCD_USERS: &str = "users-of-etcd";
 /// Start of the keys of the administrator's placement rules.
 const RULES: &str = "rule/";
 /// Starts of the keys of all records that can lower replication or isolation.
@@ -112,25 +116,54 @@ impl BackupJob<'_> {
         Ok(changes)
     }
 
-    /// Imports the records of files, each with its folder, except for those of `left_out`.
+    /// Returns the value of one record in these files.
+    pub(crate) async fn read_metadata(
+        &self,
+        files: &[(String, DataFile)],
+        key: &str,
+    ) -> Result<Option<Bytes>, BackupError> {
+        for (folder, file) in files {
+            let mut records = self.location.read_records(folder, file).await?;
+            if let Some(record) = records.find(|record| record.key == key) {
+                return Ok(record.value);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Imports the records of files, each with its folder, except for the users and `left_out`.
     pub(crate) async fn restore_metadata(
         &self,
         files: &[(String, DataFile)],
         left_out: &[MetadataChange],
     ) -> Result<(), BackupError> {
-        let scheduler = self.client().scheduler();
         let left_out = BTreeSet::from_iter(left_out.iter().map(|change| &change.key));
         for (folder, file) in files {
             let records = self.location.read_records(folder, file).await?;
-            let records = records.filter(|record| !left_out.contains(&record.key));
+            let records = records.filter(|it| it.key != USERS && !left_out.contains(&it.key));
             for batch in batches(records, METADATA_RECORDS_AT_ONCE).map(pairs_of) {
-                for warning in self.retry(|| scheduler.import_metadata(&batch)).await? {
-                    self.progress.note(&warning);
-                }
+                self.import_metadata(&batch).await?;
             }
         }
         Ok(())
     }
+
+    /// Imports records, and shows the scheduler's warnings.
+    pub(crate) async fn import_metadata(
+        &self,
+        batch: &[(Bytes, Bytes)],
+    ) -> Result<(), BackupError> {
+        let scheduler = self.client().scheduler();
+        for warning in self.retry(|| scheduler.import_metadata(batch)).await? {
+            self.progress.note(&warning);
+        }
+        Ok(())
+    }
+}
+
+/// Returns true for the key of a record that names ranges of stored keys.
+pub(crate) fn is_rule(key: &[u8]) -> bool {
+    [RULES, "rule-group/", "label-rule/"].iter().any(|start| key.starts_with(start.as_bytes()))
 }
 
 fn pairs_of(records: Vec<BackupRecord>) -> Vec<(Bytes, Bytes)> {

@@ -1,7 +1,7 @@
 //! Restore into empty ranges.
 //!
 //! ```text
-//!   plan ─▶ ranges empty? ─▶ save state ─▶ split, scatter ─▶ write ─▶ compare ─▶ remove state
+//!   plan ─▶ ranges empty? ─▶ save state ─▶ users ─▶ split ─▶ write ─▶ compare ─▶ remove state
 //! ```
 //!
 //! The state is in the cluster from before the first write until after the comparison. It marks the
@@ -10,8 +10,10 @@
 
 mod plan;
 mod state;
+mod users;
 mod write;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
@@ -23,6 +25,7 @@ use crate::job::BackupJob;
 use crate::json_forms::HexRange;
 use crate::knobs::IMPORT_BYTES_MIN;
 use crate::limits::{RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL};
+use crate::metadata::{ETCD_USERS, USERS, is_rule};
 use crate::read::{PairReader, ScanTask};
 use crate::record::PairSum;
 use crate::scope::DataSet;
@@ -31,6 +34,7 @@ use plan::RestorePlan;
 pub(crate) use plan::{PlannedFile, RestoreTarget};
 pub use plan::{PrefixRewrite, RestoreRequest};
 pub use state::{RestoreState, unfinished_restore};
+use users::KeyspaceIds;
 
 /// Result of a restore or of a dry run.
 #[derive(Debug)]
@@ -149,11 +153,41 @@ impl BackupJob<'_> {
     ) -> Result<ClusterChanges, BackupError> {
         let existing = self.keyspaces().await?;
         let keyspaces =
-            plan.keyspaces.iter().filter(|it| !existing.contains(it)).cloned().collect();
+            Vec::from_iter(plan.keyspaces.iter().filter(|it| !existing.contains(it)).cloned());
+        let restored = [existing, keyspaces.clone()].concat();
+        let ids = KeyspaceIds { saved: &plan.keyspaces, restored };
+        let mut changes = self.plan_settings(&plan.settings).await?;
+        // It may refuse, and nothing is written yet.
+        self.saved_users(plan, &ids).await?;
+        let have_moved = !ids.restored.starts_with(ids.saved);
+        for change in changes.iter_mut().filter(|change| have_moved && is_rule(&change.key)) {
+            change.risk = Some("keyspaces have other ids here, and it may name their keys".into());
+        }
         let is_allowed = |it: &MetadataChange| it.risk.is_none() || request.allows_weaker_placement;
-        let (made, left_out) =
-            self.plan_settings(&plan.settings).await?.into_iter().partition(is_allowed);
+        let (made, left_out) = changes.into_iter().partition(is_allowed);
         Ok(ClusterChanges { keyspaces, made, left_out })
+    }
+
+    /// Returns the record of the backup's users, with their grants on these keyspaces.
+    async fn saved_users(
+        &self,
+        plan: &RestorePlan,
+        ids: &KeyspaceIds<'_>,
+    ) -> Result<Option<Bytes>, BackupError> {
+        let record = self.read_metadata(&plan.settings, USERS).await?;
+        record.map(|record| ids.move_grants(record)).transpose()
+    }
+
+    /// Imports the users, and returns when all nodes enforce them.
+    async fn restore_users(&self, plan: &RestorePlan) -> Result<(), BackupError> {
+        let ids = KeyspaceIds { saved: &plan.keyspaces, restored: self.keyspaces().await? };
+        if let Some(record) = self.saved_users(plan, &ids).await? {
+            self.import_metadata(&[(USERS.into(), record)]).await?;
+        }
+        if let Some(record) = self.read_metadata(&plan.settings, ETCD_USERS).await? {
+            self.import_metadata(&[(format!("early-{ETCD_USERS}").into(), record)]).await?;
+        }
+        Ok(())
     }
 
     async fn check_empty(&self, plan: &RestorePlan) -> Result<(), BackupError> {
@@ -188,6 +222,7 @@ impl BackupJob<'_> {
         state: &mut RestoreState,
     ) -> Result<u64, BackupError> {
         self.create_keyspaces(&changes.keyspaces).await?;
+        self.restore_users(plan).await?;
         if state.files_done == 0 {
             self.prepare_regions(plan).await?;
         }
@@ -203,7 +238,7 @@ impl BackupJob<'_> {
             self.save_state(Some(state)).await?;
             return Err(BackupError::Mismatch(plan.targets[target].target.to_string()));
         }
-        // The users come last, because they may restrict the sender.
+        // The settings come last: they have etcd's users again, if those would refuse the sender.
         self.restore_metadata(&plan.etcd_keys, &[]).await?;
         self.restore_metadata(&plan.settings, &changes.left_out).await?;
         self.save_state(None).await?;
