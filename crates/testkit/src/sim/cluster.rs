@@ -62,6 +62,7 @@ mod store_checks;
 mod swarm_setup;
 mod tree_disk;
 mod upgrade;
+mod users;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -128,6 +129,7 @@ pub struct SimCluster {
     gc_port: Option<Arc<dyn GcPort>>,
     placement: RandomPlacement,
     maintenance: maintenance::Maintenance,
+    users: users::UsersModel,
     handle: ClusterHandle,
     /// Accurate clock of the clients.
     clock: LocalClock,
@@ -195,6 +197,7 @@ impl SimCluster {
             members: None,
             gc_port: None,
             maintenance: Default::default(),
+            users: Default::default(),
             log_damage: Default::default(),
             placement: RandomPlacement::new(
                 if keeps_voters { REPLICAS } else { 0 },
@@ -258,6 +261,9 @@ impl SimCluster {
             cluster.start_process(host, sim);
         }
         cluster.start_stream_checks();
+        if cluster.config.has_users {
+            cluster.start_users(sim);
+        }
         if cluster.config.loses_range_journal {
             let losses = journal_loss::run(ports.clone(), sim.rng.stream("journal losses"));
             sim.executor.start(SCHEDULER, "journal losses", losses);
@@ -780,7 +786,7 @@ impl SystemUnderTest for SimCluster {
     }
 
     fn is_settled(&self, sim: &SimContext) -> bool {
-        self.is_converged(sim)
+        self.is_converged(sim) && self.have_users_settled()
     }
 
     fn check_settled(&self) -> Result<(), String> {

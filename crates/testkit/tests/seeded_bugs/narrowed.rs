@@ -171,6 +171,9 @@ kiva_testkit::witnesses! {
     SchedulerFlaw::IdleLinksIgnored => Restarts(&[], TroubleKind::Cut),
     SchedulerFlaw::NewestStoreOwnsAddress => Restarts(&[], TroubleKind::ReusedAddress),
     SchedulerFlaw::PermitsDecidedApart => Restarts(&[SwarmFeature::Members], TroubleKind::Calm),
+    SchedulerFlaw::MembersUnasked => SwarmOf(&[SwarmFeature::Users, SwarmFeature::Members]),
+    SchedulerFlaw::RecoveryKeepsPolicyVersion =>
+        SwarmOf(&[SwarmFeature::Users, SwarmFeature::JournalLosses]),
     SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
     SchedulerFlaw::DiscoveryBeforeIdentity =>
         Narrowed(Members, calm(), |config| only(config, Incident::LostDirectory)),

@@ -60,6 +60,8 @@ pub struct SimConfig {
     pub has_maintenance: bool,
     /// The only fault during those restarts, if any.
     pub only_trouble: Option<super::TroubleKind>,
+    /// True if the nodes enforce users, whose rights an administrator changes.
+    pub has_users: bool,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
     /// Lowest limit of flow control in bytes per second: by default a few of the simulated writes.
@@ -120,7 +122,7 @@ pub struct SimConfig {
     pub snapshot_lifetime: Duration,
     /// Time after which the scheduler gets another leader, again and again.
     pub scheduler_term: Option<Duration>,
-    /// The scheduler loses its range journal now and then, as in a recovery.
+    /// The scheduler loses its range journal and changes of users now and then, as in a recovery.
     pub loses_range_journal: bool,
     /// Memory of a store for the keys of recent commits, in bytes.
     pub recent_commits_size_max: usize,
@@ -184,6 +186,7 @@ impl SimConfig {
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
             has_maintenance: false,
+            has_users: false,
             only_trouble: None,
             tree: None,
             write_rate_min: 500,

@@ -50,12 +50,14 @@ impl SimCluster {
         };
         // Tasks that never end: on each store its agent, and a member of the scheduler or of etcd;
         // on the scheduler its members, the checks of its streams, and perhaps its elections.
+        // With users, each node follows them.
         let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
         let members = if has_members { self.machines.len() } else { 0 };
         let schedulers = self.members.as_ref().map_or(1, |it| it.machines.len());
         let others = self.machines.len()
             + schedulers
             + 1
+            + self.user_tables().count()
             + usize::from(self.config.scheduler_term.is_some());
         let is_whole = |machine: &super::Machine| {
             machine.running().is_some_and(|it| machine.dir.engine.is_whole(&it.router.ranges()))

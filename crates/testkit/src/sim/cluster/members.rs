@@ -78,10 +78,14 @@ impl MemberCluster {
             group.scheduler.agent.end();
             group
         };
-        let scheduler = group(MEMBER_TICK, None);
+        let mut scheduler = group(MEMBER_TICK, None);
         let mut etcd = group(config.options.tick, Some(Default::default()));
         for (machine, same) in etcd.machines.iter_mut().zip(&scheduler.machines) {
             machine.clock = same.clock.clone();
+        }
+        if config.has_users {
+            scheduler.start_users(sim);
+            scheduler.users.is_prolonged = true;
         }
         let cluster = Self {
             groups: [scheduler, etcd],
@@ -159,7 +163,7 @@ impl SystemUnderTest for MemberCluster {
     }
 
     fn is_settled(&self, _: &SimContext) -> bool {
-        self.activity.is_none()
+        self.activity.is_none() && self.groups[SCHEDULER_GROUP].have_users_settled()
     }
 
     /// Leaves the checks to the operator, who makes them after each procedure.

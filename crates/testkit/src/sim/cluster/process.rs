@@ -18,6 +18,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::placement::ClusterNode;
+use kiva_auth::UserTable;
 use kiva_base::{Clock, DiskHealth, Moment, StoreId, Timestamp};
 use kiva_control::report_queue::ReportQueue;
 use kiva_kv::Executor;
@@ -76,6 +78,8 @@ pub(super) struct StoreProcess {
     pub(super) services: Option<StoreServices>,
     /// Scheduler, while the member on this store leads.
     pub(super) scheduler: MemberScheduler,
+    /// Name of the node, and the users that it enforces.
+    pub(super) users: Option<(ClusterNode, UserTable)>,
     /// Member of etcd's group, if the stores host it.
     pub(super) etcd: Option<SimEtcdMember>,
     /// Reports and requests for the agent.
@@ -179,6 +183,7 @@ impl StoreProcess {
             router,
             services,
             scheduler: MemberScheduler::default(),
+            users: None,
             etcd,
             queue,
             inbox,

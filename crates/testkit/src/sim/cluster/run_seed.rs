@@ -396,6 +396,9 @@ pub fn simulate_clients(
         if kind == WorkloadKind::Operations {
             config.add_administrator(&sim.rng, is_calm(seed));
         }
+        if kind == WorkloadKind::Members {
+            config.has_users = sim.rng.stream("has users").index(2) == 0;
+        }
         if kind == WorkloadKind::CompareAndSwaps {
             config.request_delays = Probability::percent(20);
         }

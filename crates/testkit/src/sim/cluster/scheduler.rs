@@ -134,8 +134,10 @@ impl SimScheduler {
         let clock = sim.time.clock();
         clock.make_coarse(config.scheduler_clock_step);
         // In the other workloads the bugs are meant for the members on the stores.
-        let has_flaws =
-            config.scheduler_places || config.version_lifetime.is_some() || config.has_maintenance;
+        let has_flaws = config.scheduler_places
+            || config.version_lifetime.is_some()
+            || config.has_maintenance
+            || config.has_users;
         let flaws = if has_flaws { config.scheduler_flaws } else { SchedulerFlaws::NONE };
         let settings = RequestedSettings {
             api_version: Some(config.api),

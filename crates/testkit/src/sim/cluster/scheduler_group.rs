@@ -28,6 +28,7 @@ impl SimCluster {
             request_delays: Probability::NEVER,
             is_overloaded: false,
             has_maintenance: self.config.has_maintenance,
+            has_users: self.config.has_users,
             damages_logs: self.config.damages_logs,
             ..SimConfig::random(&sim.rng.stream("members"))
         };

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kiva_api::placement::ClusterNode;
 use kiva_base::{Clock, StoreId};
 use kiva_control::agent::AgentOptions;
 use kiva_control::error::retry_during_election;
@@ -57,7 +58,7 @@ impl SimCluster {
         if let Host::Scheduler(_) = host {
             let id = machine.dir.id;
             self.open_member_replica(host, id).expect("no disk of a member fails");
-            return;
+            return self.start_following_users(host, ClusterNode::Member(id));
         }
         match self.open_log(host) {
             Ok(starting) if self.config.has_administrator => {
@@ -182,7 +183,8 @@ impl SimCluster {
             queue: agent.queue.clone(),
             services: Some(StoreServices { executor, importer }),
         };
-        self.run_replicas(&ports, parts);
+        let id = self.run_replicas(&ports, parts).router.store();
+        self.start_following_users(host, ClusterNode::Store(id));
         spawner.start("agent", async move {
             agent
                 .run(Box::new(move |api, _| Box::pin(ready(Ok(ports.clone().connect_as(api))))))

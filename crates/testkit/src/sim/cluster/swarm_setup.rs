@@ -60,6 +60,7 @@ fn has_happened(feature: SwarmFeature, run: &RunSummary) -> bool {
         Members => &["scheduler elections"],
         Maintenance => &["stopped nodes", "stopped zones"],
         Upgrade => &["upgrades"],
+        Users => &["changes of users"],
         Crashes => &["shutdowns", "kills", "power losses", "injected crashes"],
         Pauses => &["pauses"],
         Partitions => &["partitions", "one-way partitions"],
@@ -138,6 +139,7 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.request_delays = with(SlowThreads, [1, 10][rng.index(2)]);
     config.task_stalls = with(SlowThreads, 2);
     config.has_maintenance = features.has(Maintenance);
+    config.has_users = features.has(Users);
     config.fills_disks = features.has(NearlyFullDisks);
     // Below cluster version 7, a damaged entry needs a leader with a whole log.
     config.damages_logs = features.has(DamagedLogs) && !features.has(Upgrade);

@@ -105,6 +105,8 @@ pub enum SwarmFeature {
     Members,
     /// A cluster version that rises during the run.
     Upgrade,
+    /// Users whose rights are granted and revoked.
+    Users,
     /// Restarts of nodes and zones as soon as the status allows them, behind slow links.
     Maintenance,
     /// Stops and restarts of stores.
@@ -117,7 +119,7 @@ pub enum SwarmFeature {
     LinkLosses,
     /// Restarts of the scheduler, and faults of its leader.
     SchedulerOutages,
-    /// Losses of a lone scheduler's range journal, as in a recovery.
+    /// Losses of a lone scheduler's range journal and latest users, as in a recovery.
     JournalLosses,
     /// Links that lose, delay and reorder messages.
     PoorLinks,
@@ -182,7 +184,7 @@ impl SwarmFeatures {
                 // A full counter refuses half of all additions.
                 Overflows => 30,
                 // They are slow, or keep garbage collection away.
-                Members | Upgrade | Maintenance | Backups | JournalLosses => 20,
+                Members | Upgrade | Users | Maintenance | Backups | JournalLosses => 20,
                 // Under most faults at once, few transactions would commit.
                 _ if *feature >= Crashes => fault_percent,
                 _ => usual_percent,

@@ -93,7 +93,10 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConf
         }
         operator.check_service().await;
     }
-    operator.network.handle.post(|it, _| it.activity = None);
+    operator.network.handle.post(|it, _| {
+        it.activity = None;
+        it.groups[SCHEDULER_GROUP].users.is_prolonged = false;
+    });
 }
 
 impl MemberOperator {

@@ -87,6 +87,7 @@ impl MemberCluster {
             // The port answers already.
             clock.sleep(delay).await;
             let ident = member.run(new).await?.ident;
+            let scheduler = process.scheduler.clone();
             let open = move |it: &mut Self, _: &mut _| {
                 assert_eq!(*it.id.get_or_insert(ident.cluster), ident.cluster, "a second cluster");
                 let group = &mut it.groups[SCHEDULER_GROUP];
@@ -96,6 +97,11 @@ impl MemberCluster {
                     pool: Arc::new(InlinePool),
                     gc: None,
                 };
+                group.machine(host).process.as_mut().expect("it was opened").scheduler = scheduler;
+                // A wrong directory has its own idea of the users, until it is refused.
+                if it.wrong_directory.is_none_or(|(wrong, _)| wrong != host) {
+                    group.start_following_users(host, ClusterNode::Member(ident.store));
+                }
                 let agent = member::open(member, ident, ports, MemberOptions::default());
                 it.process(host).groups = Some(agent.groups().clone());
                 Ok::<_, StartError>(agent)
