@@ -215,7 +215,8 @@ fn a_store_whose_log_ends_in_a_bad_sector_starts_after_a_salvage() {
 #[test]
 fn the_plan_for_a_new_scheduler_warns_of_a_damaged_log() {
     let site = CrashedSite::new(1);
-    let [from, new] = [site.store(0), site.directory.path().join("new")];
+    let from = site.store(0);
+    let new = site.directory.path().join("new");
     let command = ["ctl", "recover", "scheduler", "--dry-run"];
     let folders = ["--from-store", text(&from), "--data-dir", text(&new)];
     let warns = || kiva(&[command, folders].concat()).done().contains("ITS LOG IS DAMAGED");

@@ -1,17 +1,37 @@
 //! Users and roles.
 
+mod audit;
+mod backups;
+mod nodes;
+mod streams;
 mod txn_service;
 
-use kiva_client::{Client, Options};
+use crate::cluster::objects;
+use kiva_client::{Client, KeyRange, Options, Timestamp};
 use kiva_net::{TlsCredentials, TlsFiles};
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::*;
+use kiva_proto::tikvpb::tikv_client::TikvClient;
+use kiva_proto::{kvrpcpb, metapb};
 use rustix::process::Signal;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use super::rights::channel;
 use super::{CertDir, http, words};
 use crate::process::{CommandResult, Server};
+
+/// Commands that create the users of [`WithUsers`].
+const SETUP: [&str; 8] = [
+    "user add root",
+    "user grant root admin",
+    "user add ann",
+    "role add billing",
+    "user grant ann billing",
+    "role grant billing readwrite --prefix inv/",
+    "role grant billing read --txn --prefix pub/",
+    "auth enable",
+];
 
 /// Cluster in which `root` is the administrator, and `ann` may read and write the keys below
 /// `inv/`, and read the transactional ones below `pub/`. `bob` has a certificate, but no account.
@@ -20,30 +40,26 @@ struct WithUsers {
     cluster: Server,
 }
 
+fn ctl(dir: &CertDir, member: &str, user: &str, command: &str) -> CommandResult {
+    let flags = dir.flags(user);
+    let start = [&["ctl", "--schedulers", member], &words(&flags)[..]].concat();
+    crate::process::kiva(&[start, command.split_whitespace().collect()].concat())
+}
+
 impl WithUsers {
     fn start(more: &[&str], ctl_flags: &str) -> Self {
         let dir = CertDir::new(&["root", "ann", "bob"]);
         let it = Self { cluster: dir.playground(more, ""), dir };
         it.refused("root", "auth enable", "a user must have the role \"admin\"");
-        for command in [
-            "user add root",
-            "user grant root admin",
-            "user add ann",
-            "role add billing",
-            "user grant ann billing",
-            "role grant billing readwrite --prefix inv/",
-            "role grant billing read --txn --prefix pub/",
-            "auth enable",
-        ] {
+        for command in SETUP {
             let terms = || it.cluster.log().matches("became leader of the scheduler").count();
             let mut before = terms();
             let mut result = it.ctl("root", &format!("{command} {ctl_flags}"));
-            // The stores confirm a change to the new leader, while the old one waits for them. A
+            // The nodes confirm a change to the new leader, while the old one waits for them. A
             // change that changes nothing asks them again.
             while result.stderr.contains("have not confirmed") && terms() > before {
                 before = terms();
-                let verb = if command == "auth enable" { "enable" } else { "disable" };
-                result = it.ctl("root", &format!("auth {verb}"));
+                result = it.ctl("root", "auth enable");
             }
             assert_eq!((result.code, &result.stderr[..]), (Some(0), ""), "{command}");
         }
@@ -51,10 +67,47 @@ impl WithUsers {
     }
 
     fn ctl(&self, user: &str, command: &str) -> CommandResult {
-        let flags = self.dir.flags(user);
-        let member = self.cluster.address.rsplit(',').next().unwrap();
-        let start = [&["ctl", "--schedulers", member], &words(&flags)[..]].concat();
-        crate::process::kiva(&[start, command.split_whitespace().collect()].concat())
+        ctl(&self.dir, self.cluster.address.rsplit(',').next().unwrap(), user, command)
+    }
+
+    /// Returns a client of the only store, and the context of the region of all tested keys.
+    fn store(&self, user: &str) -> (TikvClient<Channel>, kvrpcpb::Context) {
+        let first = |command| objects(&self.ctl("root", command).done()).remove(0);
+        let store = first("store list --json");
+        let region = first("region find --mode txn inv/1 --json");
+        let number = |value: &serde_json::Value| value.as_u64().unwrap();
+        let epoch = &region["epoch"];
+        let context = kvrpcpb::Context {
+            region_id: number(&region["id"]),
+            region_epoch: Some(metapb::RegionEpoch {
+                conf_ver: number(&epoch["conf_ver"]),
+                version: number(&epoch["version"]),
+            }),
+            peer: Some(metapb::Peer {
+                id: number(&region["leader"]["id"]),
+                store_id: number(&store["id"]),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let channel = channel(&self.dir.dialer(user), store["address"].as_str().unwrap());
+        (TikvClient::new(channel), context)
+    }
+
+    /// Leaves a lock of `ann` with a TTL of 31 years. Returns false if it is refused.
+    async fn try_lock(&self, key: &str, start_version: u64) -> bool {
+        let (mut store, context) = self.store("ann");
+        let key = bytes::Bytes::from(key.to_owned());
+        let prewrite = kvrpcpb::PrewriteRequest {
+            context: Some(context.into()),
+            primary_lock: key.clone(),
+            mutations: vec![kvrpcpb::Mutation { key, value: "a".into(), ..Default::default() }],
+            start_version,
+            lock_ttl: 1_000_000_000_000,
+            ..Default::default()
+        };
+        let locked = store.kv_prewrite(prewrite).await.unwrap().into_inner();
+        locked.errors.is_empty() && locked.region_error.is_none()
     }
 
     #[track_caller]
@@ -220,16 +273,27 @@ fn users_cannot_be_enabled_without_tls() {
     assert!(result.code == Some(1) && result.stderr.contains("set up TLS first"), "{result:?}");
 }
 
-#[test]
-fn a_restore_enforces_the_users_again_unless_that_locks_it_out() {
-    let mut it = WithUsers::start(&["--stores", "1"], "");
-    let folder = tempfile::tempdir().unwrap();
-    let location = folder.path().display();
-    it.ctl("root", &format!("backup create {location}")).done();
-    it.cluster = it.dir.playground(&["--stores", "1"], "");
-    assert!(it.ctl("bob", &format!("restore {location}")).stderr.contains("NOT ENFORCED"));
-    it.ctl("ann", "txn scan").done();
-    it.ctl("root", &format!("restore {location}")).done();
-    it.ctl("ann", "txn scan --prefix inv/").done();
-    it.refused("ann", "txn scan", "may not read all");
+#[tokio::test]
+async fn the_range_journal_shows_a_user_only_bounds_within_its_grants() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let (mut store, context) = it.store("root");
+    for (start, end) in [("secret/1", "secret/2"), ("hidden", "inv/5")] {
+        let request = kvrpcpb::DeleteRangeRequest {
+            context: Some(context.clone().into()),
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Default::default()
+        };
+        let deleted = store.kv_delete_range(request).await.unwrap().into_inner();
+        assert!(deleted.error.is_empty() && deleted.region_error.is_none(), "{deleted:?}");
+    }
+    let ranges = async |user| {
+        let members = [&it.cluster.address];
+        let client = Client::connect_over(it.dir.dialer(user), members, Options::default());
+        let changes = client.await.unwrap().range_changes(&KeyRange::ALL, Timestamp::ZERO).await;
+        let changes = changes.unwrap().unwrap().into_iter().filter(|change| !change.is_gap());
+        Vec::from_iter(changes.map(|change| change.range))
+    };
+    assert_eq!(ranges("root").await.len(), 2);
+    assert_eq!(ranges("ann").await, [KeyRange::new("inv/", "inv/5").unwrap()]);
 }

@@ -1,6 +1,6 @@
 //! Rights of the callers of the transaction service.
 
-use kiva_client::{Client, Options};
+use kiva_client::{Client, LockWait, Options};
 use kiva_proto::kivatxnpb::GetRequest;
 use kiva_proto::kivatxnpb::txn_client::TxnClient;
 use kiva_proto::pdpb::pd_client::PdClient;
@@ -10,12 +10,13 @@ use kiva_proto::pdpb::{
 use serde_json::json;
 use tonic::Code;
 
+use super::super::http;
 use super::{WithUsers, channel};
 use crate::txn_service::http::{JsonApi, put};
 
 impl WithUsers {
-    /// Returns the service of the store, which enforces a change before `ctl` returns.
-    async fn api(&self, user: &str) -> JsonApi {
+    /// Returns the service of the store.
+    pub(super) async fn api(&self, user: &str) -> JsonApi {
         let members = [&self.cluster.address];
         let root = Client::connect_over(self.dir.dialer("root"), members, Options::default());
         let stores = root.await.unwrap().scheduler().stores().await.unwrap();
@@ -29,14 +30,9 @@ async fn a_caller_has_its_own_rights_and_not_those_of_the_server() {
     let member = &it.cluster.address;
     let store = it.api("root").await.address;
     it.ctl("root", "role grant billing write --txn --prefix log/").done();
-    it.ctl("root", "role grant billing read --txn --prefix late").done();
     it.api("root").await.write(vec![put("pub/1", "news"), put("secret/1", "hidden")]).await;
     for address in [member, &store] {
         let ann = JsonApi::new(it.dir.dialer("ann"), address);
-        // A member enforces the last change a moment after the store.
-        while ann.call("get", json!({"keys": ["late"]})).await.1["pairs"] != json!([])
-            || ann.call("get", json!({"keys": ["secret/1"]})).await.0 == 200
-        {}
         ann.write(vec![put("inv/1", "a"), put("log/1", "b")]).await;
         ann.write(vec![json!({"op": "put_commit_ts", "key": "log/at"})]).await;
         assert_eq!(ann.value("pub/1").await, "news");
@@ -80,6 +76,69 @@ async fn a_caller_goes_on_although_its_token_has_keys_of_others() {
     let start_ts = ann.ok("begin", json!({"retry": retry})).await["start_ts"].take();
     let commit = json!({"start_ts": start_ts, "mutations": [put("inv/1", "c")], "retry": retry});
     ann.ok("commit", commit).await;
+}
+
+/// After some lost attempts the server would reserve all that the commit says it has scanned.
+#[tokio::test]
+async fn a_retry_of_the_server_reserves_no_keys_beyond_the_grants_of_its_caller() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    let members = [&it.cluster.address];
+    let root = Client::connect_over(it.dir.dialer("root"), members, Options::default());
+    let root = root.await.unwrap();
+    let store = it.api("root").await.address;
+    let status = root.scheduler().stores().await.unwrap().remove(0).status_address;
+    let prewrites = async || {
+        let (_, metrics) = http(&it.dir.dialer("root"), &status, "GET /metrics", "").await;
+        let name = "tikv_grpc_msg_duration_seconds_count{type=\"kv_prewrite\"} ";
+        let found = metrics.lines().find_map(|line| line.strip_prefix(name));
+        found.map_or(0, |count| count.parse::<u64>().unwrap())
+    };
+    let lock = async |key: &str| loop {
+        let start_ts = root.timestamp().await.unwrap();
+        // A reservation of the commit refuses it for a while.
+        if it.try_lock(key, start_ts.0).await {
+            return start_ts;
+        }
+    };
+    // Returns true if a key of nobody is reserved while the commit keeps losing to later locks.
+    let reserves_all = async |user: &str, run: usize| {
+        let keys = [0, 1].map(|number| format!("inv/{run}/{number}"));
+        let mut held = lock(&keys[0]).await;
+        let mutations = keys.each_ref().map(|key| put(key, "a"));
+        let commit = json!({"mutations": mutations, "scanned": [{}]});
+        let api = JsonApi::new(it.dir.dialer(user), &store);
+        let contend = async {
+            for round in 0..5 {
+                let before = prewrites().await;
+                while prewrites().await == before {}
+                let later = lock(&keys[(round + 1) % 2]).await;
+                root.settle(held, keys[round % 2].clone()).await.unwrap();
+                held = later;
+            }
+        };
+        let watch = async {
+            loop {
+                let mut other = root.begin().await.unwrap();
+                let key = vec![format!("secret/{}", other.start_ts()).into()];
+                if other.batch_get_for_update_with(key, LockWait::NoWait).await.is_err() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            _ = api.call("commit", commit) => false,
+            () = contend => false,
+            () = watch => true,
+        }
+    };
+    assert!(!reserves_all("ann", 0).await);
+    // An administrator may, which shows that this test would notice.
+    for run in 1.. {
+        if reserves_all("root", run).await {
+            break;
+        }
+        assert!(run < 10, "no reservation was seen");
+    }
 }
 
 #[tokio::test]
