@@ -32,6 +32,9 @@ struct SwarmOf(&'static [SwarmFeature]);
 /// `swarm` with restarts, these further features, and this trouble in every round.
 struct Restarts(&'static [SwarmFeature], TroubleKind);
 
+/// `swarm` with users, and only these other features.
+struct Rights(&'static [SwarmFeature]);
+
 /// Returns true if one of the first seeds shows the bug.
 fn is_found(
     bug: &dyn SeededBug,
@@ -63,6 +66,16 @@ impl<F: SeededBug> Witness<F> for SwarmOf {
         is_found(&bug, |seed, plant| {
             let features = SwarmFeatures::of_seed(seed).only(self.0);
             simulate_swarm(seed, &features, Duration::from_secs(1), &EventTrace::disabled(), plant)
+        })
+    }
+}
+
+impl<F: SeededBug> Witness<F> for Rights {
+    fn finds(self, bug: F) -> bool {
+        is_found(&bug, |seed, plant| {
+            let features = SwarmFeatures::of_seed(seed).only(&[SwarmFeature::Users]).with(self.0);
+            // Each change takes about a second.
+            simulate_swarm(seed, &features, Duration::from_secs(8), &EventTrace::disabled(), plant)
         })
     }
 }
@@ -171,9 +184,9 @@ kiva_testkit::witnesses! {
     SchedulerFlaw::IdleLinksIgnored => Restarts(&[], TroubleKind::Cut),
     SchedulerFlaw::NewestStoreOwnsAddress => Restarts(&[], TroubleKind::ReusedAddress),
     SchedulerFlaw::PermitsDecidedApart => Restarts(&[SwarmFeature::Members], TroubleKind::Calm),
-    SchedulerFlaw::MembersUnasked => SwarmOf(&[SwarmFeature::Users, SwarmFeature::Members]),
-    SchedulerFlaw::RecoveryKeepsPolicyVersion =>
-        SwarmOf(&[SwarmFeature::Users, SwarmFeature::JournalLosses]),
+    SchedulerFlaw::MembersUnasked =>
+        Rights(&[SwarmFeature::Members, SwarmFeature::SchedulerOutages]),
+    SchedulerFlaw::RecoveryKeepsPolicyVersion => Rights(&[SwarmFeature::JournalLosses]),
     SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
     SchedulerFlaw::DiscoveryBeforeIdentity =>
         Narrowed(Members, calm(), |config| only(config, Incident::LostDirectory)),
