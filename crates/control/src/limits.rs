@@ -122,3 +122,5 @@ pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Interval at which a node with TLS asks for changes of users and roles.
 pub const POLICY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same before its first answer, and for a member during an upgrade.
+pub const URGENT_POLICY_POLL_INTERVAL: Duration = Duration::from_millis(100);

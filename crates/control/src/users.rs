@@ -9,18 +9,19 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_channel::oneshot;
 use kiva_auth::{AuthPolicy, UserTable};
-use kiva_base::Clock;
 use kiva_base::clock::with_timeout;
+use kiva_base::{Clock, ClusterVersion};
 use kiva_engine::Engine;
 use kiva_kv::BlockingPool;
-use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT};
-use kiva_scheduler::state::{load_known_policy, policy_copy_record};
+use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
+use kiva_scheduler::state::{load_known_policy, load_version, policy_copy_record};
 
-use crate::limits::POLICY_POLL_INTERVAL;
+use crate::limits::{POLICY_POLL_INTERVAL, URGENT_POLICY_POLL_INTERVAL};
 
 /// Answer of the leader: its policy, or `None` if that has the version in the question.
 pub type PolicyAnswer = Result<Option<Arc<AuthPolicy>>, Box<dyn std::error::Error + Send + Sync>>;
@@ -70,11 +71,18 @@ impl PolicyFollower {
         loop {
             // After a change the next question follows at once, and confirms it.
             if !self.poll().await {
-                let is_known = self.table.version().is_some();
-                let pause = if is_known { POLICY_POLL_INTERVAL } else { SCHEDULER_RETRY_PAUSE };
-                self.clock.sleep(pause).await;
+                self.clock.sleep(self.pause()).await;
             }
         }
+    }
+
+    fn pause(&self) -> Duration {
+        // The leader of an earlier release does not ask the members, and gives them just 200 ms.
+        let is_upgrading = self.directory.as_ref().is_some_and(|(engine, _)| {
+            load_version(&*engine.snapshot()).is_ok_and(|it| it.version < ClusterVersion::CURRENT)
+        });
+        let is_urgent = is_upgrading || self.table.version().is_none();
+        if is_urgent { URGENT_POLICY_POLL_INTERVAL } else { POLICY_POLL_INTERVAL }
     }
 
     /// Asks the leader once. Returns true if there is another version to confirm.
