@@ -215,7 +215,9 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
             }
             // A segment begins only after the one before it is sealed.
             let previous = files.used.get(&(number - 1));
-            if !previous.map_or(files.used.is_empty(), |it| it.scan.is_sealed) {
+            let follows_spare = files.unused.last().is_some_and(|it| it.number == number - 1)
+                || files.incomplete.last() == Some(&(number - 1));
+            if follows_spare || previous.is_some_and(|it| !it.scan.is_sealed) {
                 files.incomplete.push(number);
                 continue;
             }
