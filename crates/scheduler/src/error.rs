@@ -130,6 +130,15 @@ pub enum RequestError {
     /// A change of users or roles is invalid.
     #[error(transparent)]
     Auth(#[from] kiva_auth::AuthChangeError),
+    /// A restore would make protected keys readable by every client.
+    #[error(
+        "the users of the backup would be NOT ENFORCED, because {reason}, or add --no-metadata to \
+         restore the keys without users"
+    )]
+    UsersNotEnforced {
+        /// Cause, with its remedy.
+        reason: &'static str,
+    },
     /// The timestamp is too far in the future to advance the oracle to it.
     #[error(
         "timestamp {ts} is more than a day ahead of the cluster's time: check the clocks of the \

@@ -392,5 +392,8 @@ pub const RANGE_JOURNAL_KEY_MAX: usize = 128;
 /// Longest wait of a change of the users for the nodes. It is shorter than the timeout of
 /// `kiva ctl`.
 pub const POLICY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The same for nodes that seem to be down, and for a restore, whose calls have a short timeout.
+/// Each node asks once a second.
+pub const POLICY_WAIT_SHORT: Duration = Duration::from_secs(2);
 /// Interval at which it looks for their confirmations.
 pub const POLICY_CHECK_INTERVAL: Duration = Duration::from_millis(20);

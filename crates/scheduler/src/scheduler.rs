@@ -57,6 +57,7 @@ use crate::state::{self, ClusterMeta, State, StateCommand};
 use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
 use crate::store::{Store, StoreView};
 use crate::tso::TimestampOracle;
+pub use backup::ImportSender;
 use placer::{Placer, PlacerMail};
 use time::{NodeReports, Timekeeper};
 

@@ -5,6 +5,7 @@
 //! members may have used.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kiva_api::placement::ClusterNode;
 use kiva_auth::{AuthChange, AuthPolicy};
@@ -15,10 +16,10 @@ use super::{Scheduler, StateWriter};
 use crate::cluster::StoreHealth;
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
-use crate::limits::{POLICY_CHECK_INTERVAL, POLICY_WAIT_MAX};
+use crate::limits::{POLICY_CHECK_INTERVAL, POLICY_WAIT_SHORT};
 use crate::state::StateCommand;
 use crate::storage::LeadershipLost;
-use crate::store::{StoreState, StoreView};
+use crate::store::StoreState;
 
 impl Scheduler {
     /// Returns the users and roles. They may be outdated without a lease.
@@ -85,26 +86,35 @@ impl Scheduler {
     /// Waits until the nodes enforce a version of the policy, or a later one. Returns those that
     /// have not confirmed that. A node that joins meanwhile begins with such a version. Nodes
     /// without TLS have no users, and never confirm.
-    pub async fn await_policy(&self, version: u64) -> Vec<ClusterNode> {
+    pub async fn await_policy(&self, version: u64, patience: Duration) -> Vec<ClusterNode> {
         let versions = || self.shared.policy_versions.lock().ignore_poison();
         let mut stores = self.stores();
         stores.retain(|it| it.store.state != StoreState::Tombstone);
-        let node = |it: &StoreView| ClusterNode::Store(it.store.id);
-        let silent = stores.iter().filter(|it| self.store_health(it) != StoreHealth::Up).map(node);
-        let silent = Vec::from_iter(silent);
-        let mut behind = Vec::from_iter(stores.iter().map(node));
+        let mut behind = Vec::from_iter(stores.iter().map(|it| ClusterNode::Store(it.store.id)));
         if !self.shared.flaws.has(SchedulerFlaw::MembersUnasked) {
             behind.extend(self.members().iter().map(|it| ClusterNode::Member(it.id)));
         }
         let clock = &self.shared.clock;
-        let deadline = clock.now() + POLICY_WAIT_MAX;
+        let began = clock.now();
         loop {
             let wanted = version..=self.auth_policy().version;
             behind.retain(|node| versions().get(node).is_none_or(|it| !wanted.contains(it)));
-            if behind.iter().all(|node| silent.contains(node)) || clock.now() >= deadline {
+            let waited = clock.now().since(began);
+            let are_down = || behind.iter().all(|node| self.seems_down(*node));
+            if behind.is_empty() || waited >= patience || waited >= POLICY_WAIT_SHORT && are_down()
+            {
                 return behind;
             }
             clock.sleep(POLICY_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn seems_down(&self, node: ClusterNode) -> bool {
+        match node {
+            ClusterNode::Member(id) => !self.is_active_member(id),
+            ClusterNode::Store(id) => {
+                !self.store(id.get()).is_ok_and(|it| self.store_health(&it) == StoreHealth::Up)
+            }
         }
     }
 }

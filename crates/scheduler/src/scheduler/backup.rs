@@ -25,6 +25,30 @@ type Imported = Result<(), Box<dyn StdError + Send + Sync>>;
 
 const OWN_KEPT: &str = "the cluster keeps its own";
 
+/// Caller of an import, as its certificate shows it.
+#[derive(Clone, Copy)]
+pub struct ImportSender<'a> {
+    /// Name in the certificate.
+    pub name: &'a str,
+    /// True for the certificate of a node, to which users do not apply.
+    pub is_node: bool,
+}
+
+impl ImportSender<'_> {
+    fn may_administer(self, policy: &AuthPolicy) -> bool {
+        self.is_node || policy.rights_of(self.name).is_some_and(|rights| rights.is_admin())
+    }
+}
+
+fn has_same_users(one: &AuthPolicy, other: &AuthPolicy) -> bool {
+    one.users == other.users && one.roles == other.roles
+}
+
+/// Returns true if a cluster with the policy `own` takes the saved users.
+fn takes_users(own: &AuthPolicy, saved: &AuthPolicy) -> bool {
+    has_same_users(own, saved) || has_same_users(own, &AuthPolicy::default())
+}
+
 impl Scheduler {
     /// Returns the records of `kiva ctl`. They may be outdated without a lease.
     pub fn tool_records(&self) -> BTreeMap<Bytes, Bytes> {
@@ -89,13 +113,35 @@ impl Scheduler {
         ImportTarget { cluster, users: self.auth_policy() }.plan(records)
     }
 
-    /// Adds an exported record, unless the cluster has one of that name. Saves. `sender` is the
-    /// name in the caller's certificate. Returns a warning if the record is not fully in effect.
+    /// Refuses the record of enforced users if the cluster would enforce none after its import.
+    pub fn check_import(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        sender: ImportSender<'_>,
+    ) -> Result<(), RequestError> {
+        let own = self.auth_policy();
+        let saved = key.starts_with(b"users/").then(|| serde_json::from_slice(value).ok());
+        let is_at_stake = |saved: &AuthPolicy| saved.is_enabled && !own.is_enabled;
+        let reason = match saved.flatten().filter(is_at_stake) {
+            Some(saved) if !takes_users(&own, &saved) => {
+                "the cluster has others, which it does not enforce. Enforce or remove them"
+            }
+            Some(saved) if !sender.may_administer(&saved) => {
+                "they would lock this connection out. Connect as one of their administrators"
+            }
+            _ => return Ok(()),
+        };
+        Err(RequestError::UsersNotEnforced { reason })
+    }
+
+    /// Adds an exported record, unless the cluster has one of that name. Saves. Returns a
+    /// warning if the record is not fully in effect.
     pub async fn import_setting(
         &self,
         key: &str,
         value: &[u8],
-        sender: Option<&str>,
+        sender: Option<ImportSender<'_>>,
     ) -> Result<Option<String>, LeadershipLost> {
         let Err(error) = self.import(key, value, sender).await else { return Ok(None) };
         match error.downcast_ref::<Error>() {
@@ -104,7 +150,7 @@ impl Scheduler {
         }
     }
 
-    async fn import(&self, key: &str, value: &[u8], sender: Option<&str>) -> Imported {
+    async fn import(&self, key: &str, value: &[u8], sender: Option<ImportSender<'_>>) -> Imported {
         let keep = |is_same: bool| if is_same { Ok(()) } else { Err(OWN_KEPT.into()) };
         match key.split_once('/') {
             Some(("setting", name)) => {
@@ -152,17 +198,15 @@ impl Scheduler {
     }
 
     /// Enforces the users only if that does not lock the sender out.
-    async fn import_users(&self, saved: AuthPolicy, sender: Option<&str>) -> Imported {
+    async fn import_users(&self, saved: AuthPolicy, sender: Option<ImportSender<'_>>) -> Imported {
         let mut writer = self.writer().await.map_err(Error::from)?;
         let own = self.auth_policy();
-        let is_same = own.users == saved.users && own.roles == saved.roles;
-        if !(is_same || own.users.is_empty() && own.roles.is_empty()) {
+        if !takes_users(&own, &saved) {
             return Err(
                 format!("{OWN_KEPT}: `kiva ctl auth status` tells if they are enforced").into()
             );
         }
-        let is_admin =
-            sender.and_then(|name| saved.rights_of(name)).is_some_and(|it| it.is_admin());
+        let is_admin = sender.is_some_and(|sender| sender.may_administer(&saved));
         let is_enabled = own.is_enabled || saved.is_enabled && is_admin;
         let administrators = saved.users.iter().filter(|(_, roles)| roles.contains(ADMIN));
         let administrators = Vec::from_iter(administrators.map(|(name, _)| name));
@@ -171,10 +215,12 @@ impl Scheduler {
             "Restore {{ users: {users}, is_enabled: {is_enabled}, administrators: {:.1000} }}",
             format!("{administrators:?}")
         );
-        let version = own.version + u64::from(!is_same || is_enabled != own.is_enabled);
+        let is_same = has_same_users(&own, &saved) && is_enabled == own.is_enabled;
+        let version = own.version + u64::from(!is_same);
         let state = if is_enabled { AuthChange::Enable } else { AuthChange::Disable };
         let policy = saved.changed(state).map(|policy| AuthPolicy { version, ..policy });
-        self.put_policy(&mut writer, policy.map_err(RequestError::from), sender, &change).await?;
+        let name = sender.map(|sender| sender.name);
+        self.put_policy(&mut writer, policy.map_err(RequestError::from), name, &change).await?;
         if saved.is_enabled && !is_enabled {
             return Err(
                 "restored, but NOT ENFORCED, because this connection has no certificate of \

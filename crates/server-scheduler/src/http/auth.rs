@@ -10,6 +10,7 @@ use kiva_auth::{AuthChange, POLICY_PATH};
 use kiva_base::StoreId;
 use kiva_net::{Identity, IdentityKind};
 use kiva_scheduler::Error;
+use kiva_scheduler::limits::POLICY_WAIT_MAX;
 use kiva_server_rpc::access::Caller;
 use serde_json::json;
 
@@ -66,7 +67,11 @@ async fn change(
     let version = scheduler.change_auth(change, name).await?;
     // Users that are not enforced can take their time, and without TLS none are.
     let has_effect = sender.is_some() && (disables || scheduler.auth_policy().is_enabled);
-    let behind = if has_effect { scheduler.await_policy(version).await } else { Vec::new() };
+    let behind = if has_effect {
+        scheduler.await_policy(version, POLICY_WAIT_MAX).await
+    } else {
+        Vec::new()
+    };
     let ids =
         |kind| Vec::from_iter(behind.iter().filter(|it| it.kind() == kind).map(|it| it.id().get()));
     let answer = json!({

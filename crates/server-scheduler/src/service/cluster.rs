@@ -449,6 +449,10 @@ impl Cluster for SchedulerService {
     ) -> Served<PlanMetadataResponse> {
         let (_, extensions, ImportMetadataRequest { header, records }) = request.into_parts();
         self.check(&header)?;
+        let (header, checked) = self.respond(self.check_records(extensions.get(), &records))?;
+        if checked.is_none() {
+            return Ok(Response::new(PlanMetadataResponse { header, changes: Vec::new() }));
+        }
         let changes = self.plan_records(extensions.get(), records).await?;
         Ok(Response::new(PlanMetadataResponse { header: self.header(), changes }))
     }

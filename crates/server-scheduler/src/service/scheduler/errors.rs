@@ -50,6 +50,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::InvalidSetting(_)
         | RequestError::InvalidRule { .. }
         | RequestError::ChangeTooLarge { .. }
+        | RequestError::UsersNotEnforced { .. }
         | RequestError::InvalidStoreSettings { .. }
         | RequestError::SharedAddress { .. }
         | RequestError::CannotStop { .. }

@@ -12,6 +12,8 @@ use kiva_etcd::pb::{AuthChange, AuthState, Import, KeyValue, Op};
 use kiva_etcd::{EtcdError, EtcdMember, MvccView};
 use kiva_net::{Identity, IdentityKind};
 use kiva_proto::kivapb::{ExportMetadataResponse, MetadataRecord, PlannedMetadata};
+use kiva_scheduler::limits::POLICY_WAIT_SHORT;
+use kiva_scheduler::{ImportSender, RequestError};
 use kiva_server_etcd::{status, token_key};
 use prost::Message;
 use tonic::Status;
@@ -40,7 +42,21 @@ fn has_users(auth: &AuthState) -> bool {
     !auth.users.is_empty() || !auth.roles.is_empty()
 }
 
+fn as_importer(sender: &Identity) -> ImportSender<'_> {
+    ImportSender { name: &sender.name, is_node: sender.kind == IdentityKind::Node }
+}
+
 impl SchedulerService {
+    /// Refuses an import that would leave the cluster open. Without TLS it is open by choice.
+    pub(crate) fn check_records(
+        &self,
+        sender: Option<&Identity>,
+        records: &[MetadataRecord],
+    ) -> Result<(), RequestError> {
+        let Some(sender) = sender.map(as_importer) else { return Ok(()) };
+        records.iter().try_for_each(|it| self.scheduler.check_import(&it.key, &it.value, sender))
+    }
+
     /// Returns etcd's data, unless the sender lacks the right to all of it.
     async fn etcd_as_root(
         &self,
@@ -157,7 +173,7 @@ impl SchedulerService {
         let mut warnings = Vec::new();
         let mut import = Import::default();
         let mut users = None;
-        let has_policy = records.iter().any(|record| record.key.starts_with(b"users/"));
+        let mut has_policy = false;
         for MetadataRecord { key, value } in records {
             if key.starts_with(ETCD_KEY) {
                 let version = KeyValue::decode(value).map_err(malformed)?;
@@ -173,19 +189,20 @@ impl SchedulerService {
                 users = is_root.then_some(saved);
             } else {
                 let key = String::from_utf8_lossy(&key);
-                let name = sender.map(|it| &*it.name);
-                let imported = self.scheduler.import_setting(&key, &value, name).await;
-                warnings.extend(imported.map_err(|lost| ends_stream(lost.into()))?);
+                let imported = self.scheduler.import_setting(&key, &value, sender.map(as_importer));
+                let warning = imported.await.map_err(|lost| ends_stream(lost.into()))?;
+                has_policy |= key.starts_with("users/") && warning.is_none();
+                warnings.extend(warning);
             }
         }
         let policy = self.scheduler.auth_policy();
         if has_policy && policy.is_enabled && sender.is_some() {
-            let behind = self.scheduler.await_policy(policy.version).await;
+            let behind = self.scheduler.await_policy(policy.version, POLICY_WAIT_SHORT).await;
             if !behind.is_empty() {
                 let behind = Vec::from_iter(behind.iter().map(ToString::to_string)).join(", ");
                 // The restore asks again, and writes no data meanwhile.
                 return Err(Status::unavailable(format!(
-                    "the users are not in force on {behind}: start or remove these nodes"
+                    "the users are not in force on {behind}: start, upgrade or remove these nodes"
                 )));
             }
         }

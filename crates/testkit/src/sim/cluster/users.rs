@@ -19,8 +19,9 @@ use kiva_base::clock::with_timeout;
 use kiva_control::users::{PolicyAnswer, PolicyFollower, PolicySource, member_table};
 use kiva_engine::Engine;
 use kiva_kv::InlinePool;
+use kiva_scheduler::limits::POLICY_WAIT_MAX;
 use kiva_scheduler::recovery::recovered_users;
-use kiva_scheduler::{Error, Scheduler};
+use kiva_scheduler::{Error, ImportSender, Scheduler};
 
 use super::client_ports::SimPorts;
 use super::machine::Machine;
@@ -317,7 +318,8 @@ impl UserAdministrator {
         let record = serde_json::to_vec(&saved).expect("all keys of maps are strings");
         let restore = |it: Scheduler| {
             let record = record.clone();
-            async move { Ok(it.import_setting("users/all", &record, Some(ROOT)).await.map(drop)?) }
+            let sender = Some(ImportSender { name: ROOT, is_node: false });
+            async move { Ok(it.import_setting("users/all", &record, sender).await.map(drop)?) }
         };
         let mut earlier = (self.change(restore).await, self.state);
         let handle = self.ports.handle.clone();
@@ -370,7 +372,7 @@ impl UserAdministrator {
                 let policy = AuthPolicy::clone(&leader.auth_policy());
                 let members = leader.members().into_iter().map(|it| ClusterNode::Member(it.id));
                 let members = Vec::from_iter(members);
-                Some((leader.await_policy(policy.version).await, members, policy))
+                Some((leader.await_policy(policy.version, POLICY_WAIT_MAX).await, members, policy))
             });
             let started = handle.run(|it, _| it.users.started.clone()).await;
             let answer = with_timeout(clock, ATTEMPT_TIMEOUT, attempt).await;

@@ -4,15 +4,19 @@ use rustix::process::Signal;
 
 use super::super::http;
 use super::WithUsers;
+use crate::process::Server;
 
 #[test]
-fn a_restore_enforces_the_users_again_unless_that_locks_it_out() {
+fn a_restore_enforces_the_users_again_or_refuses() {
     let mut it = WithUsers::start(&["--stores", "1"], "");
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path().display();
     it.ctl("root", &format!("backup create {location}")).done();
     it.cluster = it.dir.playground(&["--stores", "1"], "");
-    assert!(it.ctl("bob", &format!("restore {location}")).stderr.contains("NOT ENFORCED"));
+    it.refused("bob", &format!("restore {location}"), "NOT ENFORCED, because they would lock");
+    it.ctl("root", "user add root").done();
+    it.refused("root", &format!("restore {location}"), "NOT ENFORCED, because the cluster has");
+    it.ctl("root", "user remove root").done();
     it.ctl("ann", "txn scan").done();
     it.ctl("root", &format!("restore {location}")).done();
     it.ctl("ann", "txn scan --prefix inv/").done();
@@ -21,6 +25,20 @@ fn a_restore_enforces_the_users_again_unless_that_locks_it_out() {
     let log = it.cluster.signal(Signal::TERM).stderr;
     let parts = [" audit: ", "name=\"root\"", "is_enabled: true, administrators: [\\\"root\\\"]"];
     assert!(log.lines().any(|line| parts.iter().all(|it| line.contains(it))), "{log}");
+}
+
+#[test]
+fn a_restore_by_a_node_enforces_the_users_and_one_without_tls_warns() {
+    let mut it = WithUsers::start(&["--stores", "1"], "");
+    let folder = tempfile::tempdir().unwrap();
+    let location = folder.path().to_str().unwrap();
+    it.ctl("root", &format!("backup create {location}")).done();
+    it.cluster = it.dir.playground(&["--stores", "1"], "");
+    it.ctl("node", &format!("restore {location}")).done();
+    it.refused("bob", "txn scan", "unknown user");
+
+    let plain = Server::playground(&["--stores", "1"]).ctl(&["restore", location]);
+    assert!(plain.code == Some(0) && plain.stderr.contains("NOT ENFORCED"), "{plain:?}");
 }
 
 #[test]
@@ -95,7 +113,7 @@ async fn an_administrator_can_end_a_lock_that_would_outlive_its_user() {
     let flags = it.dir.flags("root");
     let mut args = vec!["ctl", "--schedulers", &it.cluster.address];
     args.extend(flags.iter().map(String::as_str).chain(create.split(' ')));
-    let backup = crate::process::Server::start_until_log(&args, "keeps the key \"inv/1\" locked");
+    let backup = Server::start_until_log(&args, "keeps the key \"inv/1\" locked");
     assert!(backup.log().contains(&format!("`kiva ctl txn settle {start_version} KEY`")));
     it.ctl("root", &format!("txn settle {start_version} inv/1")).done();
     assert!(backup.wait().status.success());

@@ -102,6 +102,22 @@ async fn a_member_that_is_cut_off_refuses_a_removed_user_or_is_named() {
     assert_eq!(debug.0, 200);
 }
 
+#[test]
+fn a_restore_waits_for_a_stopped_member_and_names_it() {
+    let it = Nodes::new();
+    let [_first, _second, third] = [0, 1, 2].map(|member| it.member(member, &[]));
+    let _store = it.store(3);
+    let location = it.dir.path("backups");
+    it.root(0, &format!("backup create {location}")).done();
+    it.root(0, "auth disable").done();
+    third.kill();
+    let restore = ["ctl", "--schedulers", it.address(0), "restore", &location].map(str::to_owned);
+    let restore = [&restore[..], &it.dir.flags("root")].concat();
+    let restore = Server::start_until_log(&words(&restore), "not in force on member");
+    let _third = it.member(2, &[]);
+    assert!(restore.wait().status.success());
+}
+
 #[tokio::test]
 async fn a_store_obeys_a_recovered_member_that_had_missed_changes() {
     let it = Nodes::new();
