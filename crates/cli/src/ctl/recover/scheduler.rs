@@ -89,6 +89,8 @@ pub(super) fn run_member(
              Changes that only they had since then are lost: stores, users, settings, GC barriers \
              and keys of etcd's API. Clients of that API may see a revision again, so restart \
              them. Incremental backups and the log need a new full backup.\n\
+             Add lost keyspaces again in their old order, before any new one: that would get the \
+             id of a lost one, with its keys and grants.\n\
              A backup or a snapshot may have newer ones: compare with `kiva ctl backup list \
              LOCATION`, or `etcdutl snapshot status`.",
             member.ident.cluster,
