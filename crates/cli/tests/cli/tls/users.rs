@@ -99,7 +99,7 @@ impl WithUsers {
         let (mut store, context) = self.store("ann");
         let key = bytes::Bytes::from(key.to_owned());
         let prewrite = kvrpcpb::PrewriteRequest {
-            context: Some(context.into()),
+            context: Some(context),
             primary_lock: key.clone(),
             mutations: vec![kvrpcpb::Mutation { key, value: "a".into(), ..Default::default() }],
             start_version,
@@ -279,7 +279,7 @@ async fn the_range_journal_shows_a_user_only_bounds_within_its_grants() {
     let (mut store, context) = it.store("root");
     for (start, end) in [("secret/1", "secret/2"), ("hidden", "inv/5")] {
         let request = kvrpcpb::DeleteRangeRequest {
-            context: Some(context.clone().into()),
+            context: Some(context.clone()),
             start_key: start.into(),
             end_key: end.into(),
             ..Default::default()

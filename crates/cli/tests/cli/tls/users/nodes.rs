@@ -157,14 +157,10 @@ async fn a_joining_member_admits_no_stranger_at_any_moment() {
     let it = Nodes::new();
     let _first = it.member(0, &[]);
     let _store = it.store(1);
-    let args = it.member_args(1, &[]);
-    let joining = std::thread::spawn(move || Server::start(&words(&args)));
+    // Without a wait for its start.
+    let _joining = Server::start_until_log(&words(&it.member_args(1, &[])), "");
     let bob = it.dir.dialer("bob");
-    while bob.open(it.address(1), HttpVersion::Http1).await.is_err() {
-        assert!(
-            !joining.is_finished() || bob.open(it.address(1), HttpVersion::Http1).await.is_ok()
-        );
-    }
+    while bob.open(it.address(1), HttpVersion::Http1).await.is_err() {}
     // `/kiva/a` in Base64.
     let reserved = r#"{"key": "L2tpdmEvYQ=="}"#;
     loop {
@@ -174,5 +170,4 @@ async fn a_joining_member_admits_no_stranger_at_any_moment() {
             break;
         }
     }
-    let _joined = joining.join().unwrap();
 }
