@@ -24,3 +24,6 @@ pub use table::{UserRefusal, UserTable};
 
 /// Path of the policy in the scheduler's HTTP API.
 pub const POLICY_PATH: &str = "/kiva/v1/auth";
+
+/// Action of a call that only administrators may make.
+pub const ADMIN_CALL: &str = "make this call, which needs the role \"admin\"";

@@ -7,6 +7,8 @@
 //! A store cannot start without a leader, but a member can. So a member saves each policy before it
 //! confirms it: neither its restart nor its recovery gives a revoked right back.
 
+pub mod wire;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,6 +24,7 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request, Respon
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kiva_auth::ADMIN_CALL;
 use kiva_net::{Identity, IdentityKind};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -33,7 +34,7 @@ use crate::grpc::is_grpc;
 pub(crate) use classes::{class_of, is_node_method};
 pub(crate) use kiva_api::commands::CallClass;
 pub use kiva_auth::UserTable;
-pub use users::{ADMIN_CALL, Caller};
+pub use users::Caller;
 pub(crate) use users::{Admission, admit_user};
 
 /// Header of a forwarded call, which must not be forwarded again.

@@ -57,7 +57,7 @@ const TABLE: &[Row] = &[
     ),
     row(
         "server-store",
-        "base proto metrics net raft auth status api engine txn coprocessor raftlog raftstore kv \
+        "base proto metrics net raft status api engine txn coprocessor raftlog raftstore kv \
          scheduler client control backup server-rpc server-transport server-txn",
     ),
     row(

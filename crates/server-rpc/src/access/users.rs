@@ -6,14 +6,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use axum::http::Request;
-use kiva_auth::{UserRefusal, UserRights, UserTable};
+use kiva_auth::{ADMIN_CALL, UserRefusal, UserRights, UserTable};
 use kiva_net::{Identity, IdentityKind};
 use tonic::Status;
 
 use super::{AccessDenied, CallClass, audit, classes};
-
-/// Action of a call that only administrators may make.
-pub const ADMIN_CALL: &str = "make this call, which needs the role \"admin\"";
 
 /// Client, as opposed to a cluster node.
 #[derive(Clone)]
