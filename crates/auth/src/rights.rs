@@ -64,10 +64,8 @@ impl UserRights {
     }
 
     /// Returns the smallest range with all keys of `range` on which the user has a grant, if any.
+    /// The role [`ADMIN`](crate::ADMIN) has none.
     pub fn granted_part(&self, mode: KeyMode, range: &KeyRange) -> Option<KeyRange> {
-        if self.is_admin {
-            return Some(range.clone());
-        }
         let granted = self.keys[GrantedKeys::from(mode) as usize].iter().flat_map(|keys| &keys.0);
         let granted = granted.cloned().filter_map(|(start, end)| KeyRange::new(start, end));
         let parts = granted.filter(|it| it.overlaps(range)).map(|it| it.intersect(range));

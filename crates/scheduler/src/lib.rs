@@ -91,7 +91,8 @@ pub use operator::Instruction;
 pub use regions::RegionHeartbeat;
 pub use scheduler::metrics::{RegionCensus, SchedulerCounters};
 pub use scheduler::{
-    ImportSender, Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription, VoterCheck,
+    ImportError, ImportSender, Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription,
+    VoterCheck,
 };
 pub use settings::{ApiVersion, ClusterSettings, RequestedSettings};
 pub use storage::LeadershipLost;

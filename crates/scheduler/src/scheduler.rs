@@ -57,7 +57,7 @@ use crate::state::{self, ClusterMeta, State, StateCommand};
 use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
 use crate::store::{Store, StoreView};
 use crate::tso::TimestampOracle;
-pub use backup::ImportSender;
+pub use backup::{ImportError, ImportSender};
 use placer::{Placer, PlacerMail};
 use time::{NodeReports, Timekeeper};
 

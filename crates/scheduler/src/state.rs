@@ -44,6 +44,7 @@ use crate::upgrade::{ClusterNode, Upgrade, VersionRecord};
 use crate::wire;
 
 pub use command::StateCommand;
+pub(crate) use records::encode_policy;
 pub use records::policy_copy_record;
 pub use version::{ETCD_FOUNDER, load_version};
 

@@ -5,6 +5,7 @@ use kiva_auth::{AuthPolicy, Grant};
 use kiva_base::key::prefix_end;
 
 use crate::error::BackupError;
+use crate::manifest::to_json;
 
 /// Size of the prefix of a keyspace: the mode, and the id.
 const PREFIX_SIZE: usize = 4;
@@ -37,7 +38,7 @@ impl KeyspaceIds<'_> {
                 ))
             })?;
         }
-        Ok(serde_json::to_vec(&policy).expect("all keys of maps are strings").into())
+        Ok(to_json(&policy).into())
     }
 
     /// Returns `None` if no single grant has the same keys here.

@@ -5,7 +5,7 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kiva_api::placement::MetadataChange;
+use kiva_api::placement::{ClusterNode, MetadataChange};
 use kiva_auth::{ADMIN, AuthChange, AuthPolicy};
 
 use super::Scheduler;
@@ -13,10 +13,10 @@ use crate::cluster::ClusterView;
 use crate::config::{ScheduleConfig, Setting};
 use crate::error::{Error, RequestError};
 use crate::import_plan::ImportTarget;
-use crate::limits::CHANGE_SIZE_MAX;
+use crate::limits::{CHANGE_SIZE_MAX, POLICY_WAIT_SHORT};
 use crate::region_labels::LabelPatch;
 use crate::rules::GroupChange;
-use crate::state::StateCommand;
+use crate::state::{StateCommand, encode_policy};
 use crate::storage::LeadershipLost;
 use crate::wire;
 
@@ -32,6 +32,20 @@ pub struct ImportSender<'a> {
     pub name: &'a str,
     /// True for the certificate of a node, to which users do not apply.
     pub is_node: bool,
+}
+
+/// Reasons why an import has to be repeated. A restore writes no data meanwhile.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// Some records may be missing.
+    #[error(transparent)]
+    LeadershipLost(#[from] LeadershipLost),
+    /// These nodes have not confirmed the users.
+    #[error(
+        "the users are not in force on {}: start, upgrade or remove these nodes",
+        Vec::from_iter(.0.iter().map(ToString::to_string)).join(", ")
+    )]
+    NotInForce(Vec<ClusterNode>),
 }
 
 impl ImportSender<'_> {
@@ -101,7 +115,7 @@ impl Scheduler {
         }
         let policy = AuthPolicy { version: 0, ..(*self.auth_policy()).clone() };
         if policy != AuthPolicy::default() {
-            add("users", "all", serde_json::to_vec(&policy).expect("all keys of maps are strings"));
+            add("users", "all", encode_policy(&policy));
         }
         all
     }
@@ -135,9 +149,33 @@ impl Scheduler {
         Err(RequestError::UsersNotEnforced { reason })
     }
 
-    /// Adds an exported record, unless the cluster has one of that name. Saves. Returns a
-    /// warning if the record is not fully in effect.
-    pub async fn import_setting(
+    /// Adds the exported records that the cluster lacks, and waits until all nodes enforce their
+    /// users. Saves. Returns a warning for each record that is not fully in effect.
+    pub async fn import_settings(
+        &self,
+        records: &[(Bytes, Bytes)],
+        sender: Option<ImportSender<'_>>,
+    ) -> Result<Vec<String>, ImportError> {
+        let mut warnings = Vec::new();
+        let mut has_users = false;
+        for (key, value) in records {
+            let key = String::from_utf8_lossy(key);
+            let warning = self.import_setting(&key, value, sender).await?;
+            has_users |= key.starts_with("users/") && warning.is_none();
+            warnings.extend(warning);
+        }
+        let policy = self.auth_policy();
+        // Nodes without TLS have no users, and never confirm.
+        if has_users && policy.is_enabled && sender.is_some() {
+            let behind = self.await_policy(policy.version, POLICY_WAIT_SHORT).await;
+            if !behind.is_empty() {
+                return Err(ImportError::NotInForce(behind));
+            }
+        }
+        Ok(warnings)
+    }
+
+    async fn import_setting(
         &self,
         key: &str,
         value: &[u8],

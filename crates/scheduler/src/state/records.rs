@@ -167,6 +167,6 @@ pub fn policy_copy_record(policy: &AuthPolicy) -> WriteBatch {
     batch
 }
 
-fn encode_policy(policy: &AuthPolicy) -> Vec<u8> {
+pub(crate) fn encode_policy(policy: &AuthPolicy) -> Vec<u8> {
     serde_json::to_vec(policy).expect("all keys of maps are strings")
 }

@@ -12,8 +12,7 @@ use kiva_etcd::pb::{AuthChange, AuthState, Import, KeyValue, Op};
 use kiva_etcd::{EtcdError, EtcdMember, MvccView};
 use kiva_net::{Identity, IdentityKind};
 use kiva_proto::kivapb::{ExportMetadataResponse, MetadataRecord, PlannedMetadata};
-use kiva_scheduler::limits::POLICY_WAIT_SHORT;
-use kiva_scheduler::{ImportSender, RequestError};
+use kiva_scheduler::{ImportError, ImportSender, RequestError};
 use kiva_server_etcd::{status, token_key};
 use prost::Message;
 use tonic::Status;
@@ -170,10 +169,9 @@ impl SchedulerService {
         records: Vec<MetadataRecord>,
     ) -> Result<Vec<String>, Status> {
         let malformed = |_| Status::invalid_argument("malformed record of etcd");
-        let mut warnings = Vec::new();
         let mut import = Import::default();
         let mut users = None;
-        let mut has_policy = false;
+        let mut settings = Vec::new();
         for MetadataRecord { key, value } in records {
             if key.starts_with(ETCD_KEY) {
                 let version = KeyValue::decode(value).map_err(malformed)?;
@@ -188,24 +186,14 @@ impl SchedulerService {
                 let is_root = user.is_some_and(|user| user.roles.iter().any(|role| role == ROOT));
                 users = is_root.then_some(saved);
             } else {
-                let key = String::from_utf8_lossy(&key);
-                let imported = self.scheduler.import_setting(&key, &value, sender.map(as_importer));
-                let warning = imported.await.map_err(|lost| ends_stream(lost.into()))?;
-                has_policy |= key.starts_with("users/") && warning.is_none();
-                warnings.extend(warning);
+                settings.push((key, value));
             }
         }
-        let policy = self.scheduler.auth_policy();
-        if has_policy && policy.is_enabled && sender.is_some() {
-            let behind = self.scheduler.await_policy(policy.version, POLICY_WAIT_SHORT).await;
-            if !behind.is_empty() {
-                let behind = Vec::from_iter(behind.iter().map(ToString::to_string)).join(", ");
-                // The restore asks again, and writes no data meanwhile.
-                return Err(Status::unavailable(format!(
-                    "the users are not in force on {behind}: start, upgrade or remove these nodes"
-                )));
-            }
-        }
+        let imported = self.scheduler.import_settings(&settings, sender.map(as_importer)).await;
+        let mut warnings = imported.map_err(|error| match error {
+            ImportError::LeadershipLost(lost) => ends_stream(lost.into()),
+            ImportError::NotInForce(_) => Status::unavailable(error.to_string()),
+        })?;
         if import.kvs.is_empty() && users.is_none() {
             return Ok(warnings);
         }

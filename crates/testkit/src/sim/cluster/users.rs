@@ -21,7 +21,7 @@ use kiva_engine::Engine;
 use kiva_kv::InlinePool;
 use kiva_scheduler::limits::POLICY_WAIT_MAX;
 use kiva_scheduler::recovery::recovered_users;
-use kiva_scheduler::{Error, ImportSender, Scheduler};
+use kiva_scheduler::{Error, ImportError, ImportSender, Scheduler};
 
 use super::client_ports::SimPorts;
 use super::machine::Machine;
@@ -319,7 +319,12 @@ impl UserAdministrator {
         let restore = |it: Scheduler| {
             let record = record.clone();
             let sender = Some(ImportSender { name: ROOT, is_node: false });
-            async move { Ok(it.import_setting("users/all", &record, sender).await.map(drop)?) }
+            async move {
+                match it.import_settings(&[("users/all".into(), record.into())], sender).await {
+                    Err(ImportError::LeadershipLost(lost)) => Err(lost.into()),
+                    Ok(_) | Err(ImportError::NotInForce(_)) => Ok(()),
+                }
+            }
         };
         let mut earlier = (self.change(restore).await, self.state);
         let handle = self.ports.handle.clone();
