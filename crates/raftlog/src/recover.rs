@@ -24,8 +24,8 @@ use crate::disk::{Disk, OpenMode};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::footer_copy::{CopyExtent, FooterCopy};
 use crate::format::{
-    self, DecodedHeader, DirectoryItem, DirectoryItems, RECORD_HEADER, SEGMENT_HEADER,
-    SegmentHeader, TRAILER,
+    self, DecodedHeader, DirectoryItem, DirectoryItems, RECORD_HEADER, RecordHeader,
+    SEGMENT_HEADER, SegmentHeader, TRAILER,
 };
 use crate::index::{PayloadCursor, RegionIndex};
 use crate::limits::{SEGMENT_SIZE_MIN, SEGMENTS_PREPARED_MAX};
@@ -309,9 +309,13 @@ impl RecoveredLog {
             let scan = &used.scan;
             let durable = self.known_durable.saturating_sub(used.base()) as usize;
             let size = used.prepared.file.sector_size();
+            // The checksum of a readable header also covers its directory, in the next sectors.
+            let rest = used.bytes.as_ref().and_then(|bytes| bytes.get(scan.end..));
+            let next =
+                rest.filter(|it| format::may_be_record(it)).and_then(RecordHeader::claimed_size);
+            let next_end = scan.end + next.unwrap_or(RECORD_HEADER);
             // Zeros there would pass for the torn end of a crash.
-            let is_at_end =
-                |at: &usize| *at + size > durable.min(scan.end) && *at < scan.end + RECORD_HEADER;
+            let is_at_end = |at: &usize| *at + size > durable.min(scan.end) && *at < next_end;
             let is_in_gap = |at: &usize| {
                 scan.unreadable.iter().any(|(start, end)| at < end && *start < at + size)
             };

@@ -132,6 +132,27 @@ fn a_bad_sector_costs_its_entries_unless_it_may_hide_the_end_of_the_log() {
     }
 }
 
+/// Tiny sectors begin at every part of a record, also behind a header and within its directory.
+#[test]
+fn no_bad_sector_passes_for_the_torn_end_of_a_crash() {
+    const SECTOR: u64 = 8;
+    let disk = MemoryDisk::new();
+    let log = open(&disk).log;
+    for index in 1..=3 {
+        append(&log, 1, &entries(1, index..index + 1, 20));
+    }
+    let end = log.shared.writer().offset;
+    let disk = crash(&disk);
+    for sector in (0..end).step_by(SECTOR as usize) {
+        let disk = crash(&disk);
+        disk.set_bad_sector(&file_name(1), sector..sector + SECTOR);
+        match Log::open(Arc::new(disk), SMALL) {
+            Ok(opened) => assert_eq!(opened.regions[&region(1)].last, id(1, 3), "at {sector}"),
+            Err(error) => assert!(matches!(error, LogOpenError::HiddenRecords { .. }), "{error}"),
+        }
+    }
+}
+
 #[test]
 fn records_that_a_bad_sector_hides_are_lost_only_by_a_salvage_and_never_silently() {
     let options = Options { segment_size: 64 * 1024 };
