@@ -187,7 +187,8 @@ impl<'a> Interval<'a> {
         let region = newest.map(|replica| replica.record.region.id);
         let peers = self.orphans.iter().copied().filter(|it| Some(it.record.region.id) == region);
         // Raft's rule for elections: no other survivor has a committed entry that this one lacks.
-        Ok(peers.max_by_key(|it| (it.last.term, it.last.index, version(it), !it.has_lost_keys)))
+        let is_whole = |it: &ReplicaState| (!it.has_lost_keys, !it.has_lost_entries);
+        Ok(peers.max_by_key(|it| (it.last.term, it.last.index, version(it), is_whole(it))))
     }
 }
 
