@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,12 +45,14 @@ pub(crate) struct Dispatcher {
 }
 
 struct StoreWorker {
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
     rate_limit: Option<Rc<RateLimit>>,
     /// True if it has finished a task; false if it was unfit before that, or has hung.
     is_fit: Cell<Option<bool>>,
     /// Start of the first of the tasks that it has failed in a row.
     failing_since: Cell<Option<Duration>>,
+    /// Number of its failures after which the routes to it were looked up again.
+    times_avoided: Cell<u64>,
 }
 
 impl BackupJob<'_> {
@@ -103,9 +106,18 @@ impl BackupJob<'_> {
     ) -> Result<Option<TaskResult>, BackupError> {
         let mode = task.data_set().kind.mode();
         let is_read = matches!(task, BackupTask::Copy { .. });
-        let store = client.store_of_key(&Key(key.clone()), mode, is_read).await?;
-        let worker = self.worker(dispatcher, store.id);
-        let _slot = worker.slots.acquire().await;
+        let key = Key(key.clone());
+        let mut worker;
+        let (store, _slot) = loop {
+            let store = client.store_of_key(&key, mode, is_read).await?;
+            worker = self.worker(dispatcher, store.id);
+            let avoided = worker.times_avoided.get();
+            let slot = Arc::clone(&worker.slots).acquire_owned().await;
+            // Otherwise a task ahead of this one has failed, and another store may have the keys.
+            if worker.times_avoided.get() == avoided {
+                break (store, slot);
+            }
+        };
         if worker.is_fit.get() == Some(false) {
             return Ok(None);
         }
@@ -136,6 +148,11 @@ impl BackupJob<'_> {
             && let Err(error) = self.location.check_readable(&folder, &result.files).await
         {
             outcome = Err(TaskError::Unfit(format!("its files are not readable here: {error}")));
+        }
+        // A store that cannot reach the scheduler hands its regions over, but does not say so.
+        if let Err(TaskError::Unavailable(_)) = outcome {
+            client.avoid_store(&store);
+            worker.times_avoided.update(|times| times + 1);
         }
         let failing_since = worker.failing_since.get().unwrap_or(began);
         worker.failing_since.set(outcome.is_err().then_some(failing_since));
@@ -181,10 +198,11 @@ impl BackupJob<'_> {
         let new = || {
             let own = self.rate_limit.as_ref().filter(|_| dispatcher.terms.have_own_rate);
             Rc::new(StoreWorker {
-                slots: Semaphore::new(self.concurrency),
+                slots: Arc::new(Semaphore::new(self.concurrency)),
                 rate_limit: own.map(|limit| RateLimit::new(limit.bytes_per_s)),
                 is_fit: Cell::new(None),
                 failing_since: Cell::new(None),
+                times_avoided: Cell::new(0),
             })
         };
         dispatcher.workers.borrow_mut().entry(store).or_insert_with(new).clone()

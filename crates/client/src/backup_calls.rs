@@ -32,6 +32,11 @@ impl Client {
         Ok(near.map_or_else(|| route.store.clone(), |(_, store)| store))
     }
 
+    /// Looks the regions of a store up again, and prefers other replicas for a moment.
+    pub fn avoid_store(&self, store: &Arc<StoreInfo>) {
+        self.core.mark_unreachable(store);
+    }
+
     /// Runs an encoded task on a store, once.
     pub async fn run_backup_task(
         &self,
