@@ -346,6 +346,9 @@ pub const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(320);
 /// Time without such a report after which a store hands over its leaders, and gets no new ones.
 pub const STORE_SILENT: Duration = Duration::from_secs(3);
 
+/// Time after the end of a store's process in which its last report may still arrive.
+pub const REPORT_TRANSIT_MAX: Duration = Duration::from_millis(500);
+
 /// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
 /// not ready. Longer than a leader waits: that has a better disk to compare with.
 pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);

@@ -156,3 +156,23 @@ fn an_empty_store_is_not_ready_and_none_can_stop_until_it_has_its_replicas() {
     eventually(|| (get(&probes, "/readyz").0 == 200).then_some(()));
     assert_eq!(drain("--timeout=120").stderr, "");
 }
+
+#[test]
+fn a_copied_address_is_refused_also_after_a_cold_start() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let any = "127.0.0.1:0";
+    let address = kiva_launcher::free_address();
+    let owner = dir.store_at("a", &scheduler, [&address, &address, any]);
+    let other = dir.store("b", &scheduler);
+    [owner, other, scheduler].into_iter().for_each(Server::kill);
+
+    // Until the first region is loaded, its store counts as empty and is refused in any case.
+    let scheduler = dir.scheduler("one");
+    eventually(|| (!scheduler.ctl(&["region", "list", "--json"]).stdout.is_empty()).then_some(()));
+    let _other = dir.store_at("b", &scheduler, [any, &address, any]);
+    let flags = ["--addr", &address, "--status-addr", any, "--schedulers", &scheduler.address];
+    let owner = kiva(&[&["store", "--data-dir", &dir.path("a")][..], &flags].concat());
+    let reason = format!("address {address} is already used by store");
+    assert!(owner.code != Some(0) && owner.stderr.contains(&reason), "{owner:?}");
+}

@@ -11,14 +11,20 @@
 //! | has peers | stays: it may start at another address |
 //!
 //! A replaced store is accepted again as long as it has a peer. A known store may also take the
-//! address of one that this leader has not heard from yet; both stay.
+//! address of one that this leader has not heard from yet; both stay. If that one then starts at
+//! the same address, it waits for the other to fall silent, or is refused.
 
+use std::time::Duration;
+
+use kiva_api::placement::ClusterNode;
+use kiva_base::StoreId;
 use tracing::{info, warn};
 
-use super::Scheduler;
+use super::{Scheduler, StateWriterGuard};
 use crate::cluster::ClusterView;
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
+use crate::limits::{REPORT_TRANSIT_MAX, SCHEDULER_RETRY_PAUSE, STORE_SILENT};
 use crate::state::{State, StateCommand};
 use crate::store::{Store, StoreState, StoreView};
 
@@ -27,7 +33,7 @@ impl Scheduler {
     /// an offline store stays offline.
     pub async fn put_store(&self, store: Store) -> Result<(), Error> {
         self.check_bootstrapped()?;
-        let mut writer = self.writer().await?;
+        let mut writer = self.await_own_address(&store).await?;
         self.check_allocated("store", store.id.get())?;
         let cluster = self.cluster_view();
         let state = match cluster.stores.get(&store.id).map(|known| known.state) {
@@ -66,6 +72,47 @@ impl Scheduler {
         self.save(&mut writer, StateCommand::PutStore(Store { state, ..store })).await?;
         self.shared.state_mut().on_store_contact(id, self.shared.clock.now());
         Ok(())
+    }
+
+    /// Refuses a store that returns to its address while another one runs there. That one may also
+    /// have stopped a moment ago, and only its next reports tell the difference. Returns the
+    /// writer, so that no other store takes the address before the save.
+    async fn await_own_address(&self, store: &Store) -> Result<StateWriterGuard<'_>, Error> {
+        let clock = &self.shared.clock;
+        let began = clock.now();
+        loop {
+            let writer = self.writer().await?;
+            let Some((other, silence)) = self.rival_for_address(store) else { return Ok(writer) };
+            drop(writer);
+            // A report that was on its way proves nothing.
+            if clock.now().since(began) > silence + REPORT_TRANSIT_MAX {
+                let address = store.address.clone();
+                return Err(RequestError::AddressTaken { address, other }.into());
+            }
+            clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns another store that has just been heard at the former address of this one, with the
+    /// time since. A replaced store has none, because it replaces that store in turn.
+    fn rival_for_address(&self, store: &Store) -> Option<(StoreId, Duration)> {
+        let is_there = |it: &StoreView| {
+            it.store.address == store.address
+                && matches!(it.store.state, StoreState::Up | StoreState::Offline)
+        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.stores().into_iter().filter(is_there).partition(|it| it.store.id == store.id);
+        if own.is_empty() || others.is_empty() {
+            return None;
+        }
+        let reports = self.node_conditions();
+        let now = self.shared.clock.now();
+        others.iter().find_map(|other| {
+            let report = reports.get(&ClusterNode::Store(other.store.id)).map(|it| it.age);
+            let contact = other.last_contact.map(|at| now.since(at));
+            let silence = report.into_iter().chain(contact).min()?;
+            (silence < STORE_SILENT).then_some((other.store.id, silence))
+        })
     }
 }
 

@@ -1,7 +1,10 @@
 //! Permits to stop, and events.
 
 use kiva_api::placement::StopTarget;
+use kiva_base::clock::BoxFuture;
+use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::limits::NODE_REPORT_AGE_MAX;
+use kiva_scheduler::storage::RecordStorage;
 
 use super::*;
 
@@ -154,6 +157,79 @@ fn an_address_names_the_store_that_runs_there() {
     test.clock.advance(NODE_REPORT_AGE_MAX);
     let refusal = test.scheduler.nodes_to_stop(&target);
     assert!(matches!(refusal, Err(RequestError::SharedAddress { .. })), "{refusal:?}");
+}
+
+#[test]
+fn a_store_gets_its_address_back_only_from_one_that_has_stopped() {
+    for is_running in [true, false] {
+        let mut test = TestScheduler::new();
+        let (first, _) = test.bootstrap();
+        let second = store(done(test.scheduler.ids(1)).unwrap());
+        done(test.scheduler.put_store(second.clone())).unwrap();
+        test.crash(0);
+        let copied = Store { address: first.address.clone(), ..second.clone() };
+        done(test.scheduler.put_store(copied)).unwrap();
+        let mut start = Box::pin(test.scheduler.put_store(first));
+        let mut seconds = 0;
+        let started = loop {
+            // The first report may have been on its way.
+            if is_running || seconds == 0 {
+                test.report_process(ClusterNode::Store(second.id), 7, false);
+            }
+            if let Some(started) = start.as_mut().now_or_never() {
+                break started;
+            }
+            test.clock.advance(Duration::from_secs(1));
+            seconds += 1;
+        };
+        match started {
+            Ok(()) => assert_eq!((is_running, seconds), (false, 3)),
+            Err(Error::Rejected(RequestError::AddressTaken { other, .. })) => {
+                assert_eq!((is_running, seconds, other), (true, 1, second.id));
+            }
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+/// Storage whose saves take a millisecond.
+struct SlowGroup(ManualClock);
+
+impl RecordStorage for SlowGroup {
+    fn save(&self, _: WriteBatch) -> BoxFuture<'static, Result<(), LeadershipLost>> {
+        Box::pin(kiva_base::Clock::sleep(&self.0, Duration::from_millis(1)).map(Ok))
+    }
+
+    fn has_lease(&self) -> bool {
+        true
+    }
+
+    fn confirm_leadership(&self) -> BoxFuture<'static, Result<(), LeadershipLost>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+}
+
+#[test]
+fn two_stores_that_start_at_once_do_not_both_get_an_address() {
+    let test = TestScheduler::new();
+    let (first, _) = test.bootstrap();
+    let second = store(done(test.scheduler.ids(1)).unwrap());
+    done(test.scheduler.put_store(second.clone())).unwrap();
+    let TestScheduler { engine, clock, .. } = test;
+    let group = Arc::new(SlowGroup(clock.clone()));
+    let scheduler =
+        Scheduler::open(group, &*engine.snapshot(), Arc::new(clock.clone()), SchedulerFlaws::NONE);
+    let scheduler = scheduler.unwrap();
+    scheduler.load_regions().unwrap();
+    let copied = Store { address: first.address.clone(), ..second };
+    let mut starts = [copied, first].map(|it| Box::pin(scheduler.put_store(it).fuse()));
+    let mut admitted = 0;
+    for _ in 0..100 {
+        let answers = starts.iter_mut().filter_map(|start| start.now_or_never());
+        admitted += answers.filter(Result::is_ok).count();
+        clock.advance(Duration::from_millis(1));
+    }
+    assert_eq!(admitted, 1);
 }
 
 #[test]
