@@ -23,6 +23,7 @@ mod messages;
 pub mod page;
 mod quorum;
 mod replication;
+mod restart_check;
 pub mod tables;
 pub mod units;
 
@@ -32,3 +33,4 @@ pub use document::*;
 pub use facts::{ClusterFacts, LinkFacts, MachineFacts, NodeKind, RegionFacts, VoterFacts};
 pub use heat::HeatHistory;
 pub use quorum::{StopVerdict, judge_stop};
+pub use restart_check::RestartCheck;

@@ -42,6 +42,9 @@ pub const MATRIX_NODES_MAX: usize = 16;
 /// Share of a disk below which its free space is a warning, in percent. Writes stop at about 5.
 pub const DISK_LOW_PERCENT: u64 = 10;
 
+/// Used share of a disk from which a store may lack the room to catch up, in percent.
+pub const RESTART_DISK_PERCENT_MAX: u64 = 80;
+
 /// Free space that is never a warning: large disks keep at most 4 GiB in reserve.
 pub const DISK_AMPLE_BYTES: u64 = 50 << 30;
 

@@ -687,3 +687,40 @@ fn two_running_stores_with_one_address_are_an_error() {
     it.facts.machines.push(machine(3));
     assert_eq!(it.messages(), ["address_shared"]);
 }
+
+#[test]
+fn the_check_before_a_restart_shows_the_verdicts_of_the_status() {
+    let faults = |it: &Described| {
+        let checks = it.status().restart_checks().into_iter();
+        Vec::from_iter(checks.filter_map(|it| Some((it.name, it.is_required, it.fault?))))
+    };
+    assert_eq!(faults(&three()), []);
+
+    let mut it = three();
+    it.facts.stores[2].standing.permit_expires_in_s = Some(60);
+    let wait = "without store 1, 3 regions would have to wait for the restart of store 3, which \
+                has a permit to stop";
+    assert_eq!(faults(&it), [("replicas", true, wait.into())]);
+    assert_eq!(it.status().restart_obstacle().as_deref(), Some(wait));
+
+    // The status of release 0.5 has no ids of members.
+    let mut it = three();
+    it.facts.members[2].state = MemberState::Disconnected;
+    assert_eq!(faults(&it)[0], ("members", true, "down or joining: member c".into()));
+
+    // No region needs it, but a rolling restart begins with all nodes.
+    let mut it = cluster(&["", "", "", ""]);
+    it.facts.stores[3].state = StoreLiveness::Disconnected;
+    assert_eq!(faults(&it), [("stores", true, "no heartbeat: store 4".into())]);
+
+    let mut it = three();
+    it.facts.regions[0] = region(7, "", &[2]);
+    it.facts.stores[0].available_bytes = 19 << 30;
+    let pause = "regions with fewer than 3 voters, so a restart interrupts the service: store 2";
+    let full = "over 80 % used: store 1";
+    assert_eq!(
+        faults(&it),
+        [("region majority", false, pause.into()), ("disks", false, full.into())]
+    );
+    assert_eq!(it.status().restart_obstacle(), None);
+}

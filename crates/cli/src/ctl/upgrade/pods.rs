@@ -133,7 +133,7 @@ async fn step(
             "{address} is in the cluster, but has no pod: raise the replicas again, or remove it"
         )));
     }
-    check::require(connection, &scheduler, &members).await?;
+    check::require(connection, &scheduler).await?;
     if let Some(name) = order::learner(&sets, &members) {
         return Err(CliError::refused(format!("member {name} does not vote")));
     }
