@@ -121,7 +121,8 @@ permissions! { it, user;
         let start = it.start.as_ref().map_or(&[][..], |start| &start.key);
         range(user, Txn, Read, (start, &it.end_key))
     },
-    QuietRangesRequest => range(user, Txn, Read, (&it.start_key, &it.end_key)),
+    // A large transaction finds its own writes by their locks, which any scan may meet.
+    QuietRangesRequest | ScanLockRequest => range(user, Txn, Read, (&it.start_key, &it.end_key)),
     // An index lookup reads rows outside the ranges of the request.
     CoprocessorRequest => range(user, Txn, Read, (&[], &[])),
     PrewriteRequest => {
@@ -158,7 +159,7 @@ permissions! { it, user;
         | PessimisticRollbackRequest => resolves_locks(user),
 
     GetHealthFeedbackRequest => Ok(()),
-    ScanLockRequest | MvccGetByStartTsRequest | GetLockWaitInfoRequest | BroadcastTxnStatusRequest
+    MvccGetByStartTsRequest | GetLockWaitInfoRequest | BroadcastTxnStatusRequest
         | UnsafeDestroyRangeRequest | RawCoprocessorRequest => admin_only(),
     PrepareFlashbackToVersionRequest + recorded | FlashbackToVersionRequest + recorded
         | SplitRegionRequest + recorded | GcRequest + recorded => admin_only(),
@@ -345,6 +346,7 @@ mod tests {
             Raw Write: RawDeleteRangeRequest { start_key: key, end_key: d() }
             Txn Read: ScanRequest { start_key: key, end_key: d() }
             Txn Read: ScanRequest { start_key: d(), end_key: key, reverse: true }
+            Txn Read: ScanLockRequest { start_key: key, end_key: d() }
             Txn Write: DeleteRangeRequest { start_key: key, end_key: d() }
             Txn ReadWrite: LockScanRequest { start_key: key, end_key: d() }
             Txn ReadWrite: ReserveRequest { reads: one(key, d()) }
@@ -359,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_are_resolved_by_all_users_of_transactions_and_listed_by_none() {
+    fn locks_are_resolved_by_all_users_of_transactions_and_listed_only_within_grants() {
         let all = [Read, Write, ReadWrite].map(|it| (GrantedKeys::Txn, it));
         assert_eq!(allowed_by(&CheckTxnStatusRequest::default()), all);
         assert_eq!(allowed_by(&ScanLockRequest::default()), []);

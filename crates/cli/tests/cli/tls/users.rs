@@ -176,6 +176,21 @@ async fn a_revoked_permission_ends_on_open_streams_of_all_stores() {
 }
 
 #[tokio::test]
+async fn a_large_transaction_of_a_user_reads_its_flushed_deletions() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    it.ctl("ann", "txn put inv/1 a").done();
+    let ann = Client::connect_over(it.dir.dialer("ann"), [&it.cluster.address], Options::default());
+    let mut txn = ann.await.unwrap().begin_large().await.unwrap().with_flush_size(1);
+    txn.delete("inv/1").await.unwrap();
+    // These push the deletion out of the client's memory.
+    for key in ["inv/2", "inv/3", "inv/4"] {
+        txn.put(key, "b").await.unwrap();
+    }
+    assert_eq!(txn.get("inv/1").await.unwrap(), None);
+    txn.commit().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_user_can_only_hold_the_safe_point_back_with_barriers_of_its_own() {
     let it = WithUsers::start(&["--schedulers", "3", "--stores", "1"], "");
     for member in it.cluster.address.split(',') {
