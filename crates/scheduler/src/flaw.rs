@@ -50,6 +50,8 @@ kiva_base::seeded_flaws! {
         PolicyWithoutLease,
         /// A recovery leaves the version of the users as the survivor has it.
         RecoveryKeepsPolicyVersion,
+        /// An import of users returns before the nodes enforce them.
+        ImportUnconfirmed,
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct ImportTarget {
     /// Stores and rules, with the saved configuration.
     pub(crate) cluster: ClusterView,
     pub(crate) users: Arc<AuthPolicy>,
+    /// True if the import comes over TLS, without which no user is enforced.
+    pub(crate) has_tls: bool,
 }
 
 impl ImportTarget {
@@ -93,7 +95,11 @@ impl ImportTarget {
     fn plan_users(&self, value: &[u8]) -> Option<String> {
         let saved: AuthPolicy = serde_json::from_slice(value).ok()?;
         let has_none = self.users.users.is_empty() && self.users.roles.is_empty();
-        let state = if saved.is_enabled { "to be enforced" } else { "not enforced" };
+        let state = match (saved.is_enabled, self.has_tls) {
+            (true, true) => "to be enforced",
+            (true, false) => "NOT ENFORCED without TLS, so every client can read the restored keys",
+            (false, _) => "not enforced",
+        };
         let users = saved.users.len();
         let roles = saved.roles.len();
         has_none.then(|| format!("users: adds {users}, with {roles} role(s), {state}"))

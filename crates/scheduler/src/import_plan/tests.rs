@@ -32,7 +32,7 @@ fn target(settings: &[(&str, &str)], own: &[Rule]) -> ImportTarget {
         rules: Arc::new(rules),
         ..ClusterView::healthy(4, 3)
     };
-    ImportTarget { cluster, users: Arc::default() }
+    ImportTarget { cluster, users: Arc::default(), has_tls: true }
 }
 
 /// Returns a rule for the keys with a prefix. An empty `constraint` admits all stores.

@@ -12,6 +12,7 @@ use super::Scheduler;
 use crate::cluster::ClusterView;
 use crate::config::{ScheduleConfig, Setting};
 use crate::error::{Error, RequestError};
+use crate::flaw::SchedulerFlaw;
 use crate::import_plan::ImportTarget;
 use crate::limits::{CHANGE_SIZE_MAX, POLICY_WAIT_SHORT};
 use crate::region_labels::LabelPatch;
@@ -121,10 +122,14 @@ impl Scheduler {
     }
 
     /// Returns what the import of exported records would change.
-    pub fn plan_import(&self, records: &[(Bytes, Bytes)]) -> Vec<MetadataChange> {
+    pub fn plan_import(
+        &self,
+        records: &[(Bytes, Bytes)],
+        sender: Option<ImportSender<'_>>,
+    ) -> Vec<MetadataChange> {
         // Temporary overrides do not keep a setting from being imported.
         let cluster = ClusterView { config: Arc::new(self.saved_config()), ..self.cluster_view() };
-        ImportTarget { cluster, users: self.auth_policy() }.plan(records)
+        ImportTarget { cluster, users: self.auth_policy(), has_tls: sender.is_some() }.plan(records)
     }
 
     /// Refuses the record of enforced users if the cluster would enforce none after its import.
@@ -166,7 +171,9 @@ impl Scheduler {
         }
         let policy = self.auth_policy();
         // Nodes without TLS have no users, and never confirm.
-        if has_users && policy.is_enabled && sender.is_some() {
+        let is_awaited =
+            sender.is_some() && !self.shared.flaws.has(SchedulerFlaw::ImportUnconfirmed);
+        if has_users && policy.is_enabled && is_awaited {
             let behind = self.await_policy(policy.version, POLICY_WAIT_SHORT).await;
             if !behind.is_empty() {
                 return Err(ImportError::NotInForce(behind));

@@ -146,7 +146,7 @@ impl SchedulerService {
         records: Vec<MetadataRecord>,
     ) -> Result<Vec<PlannedMetadata>, Status> {
         let records = Vec::from_iter(records.into_iter().map(|it| (it.key, it.value)));
-        let mut changes = self.scheduler.plan_import(&records);
+        let mut changes = self.scheduler.plan_import(&records, sender.map(as_importer));
         if let Some((key, value)) = records.into_iter().find(|(key, _)| key == ETCD_USERS)
             && let Ok(saved) = AuthState::decode(value)
             && let Some((member, view)) = self.etcd_as_root(sender).await?

@@ -37,13 +37,25 @@ fn a_restore_by_a_node_enforces_the_users_and_one_without_tls_warns() {
     it.ctl("node", &format!("restore {location}")).done();
     it.refused("bob", "txn scan", "unknown user");
 
-    let plain = Server::playground(&["--stores", "1"]).ctl(&["restore", location]);
+    let plain = Server::playground(&["--stores", "1"]);
+    let plan = plain.ctl(&["restore", location, "--dry-run"]).done();
+    assert!(plan.contains("NOT ENFORCED without TLS"), "{plan}");
+    let plain = plain.ctl(&["restore", location]);
     assert!(plain.code == Some(0) && plain.stderr.contains("NOT ENFORCED"), "{plain:?}");
 }
 
-#[test]
-fn the_users_are_in_force_before_the_first_key_is_restored() {
+#[tokio::test]
+async fn the_users_are_in_force_before_the_first_key_is_restored() {
     let mut it = WithUsers::start(&["--stores", "1"], "");
+    let root = it.dir.dialer("root");
+    for (path, body) in [
+        ("user/add", r#"{"name": "root", "options": {"no_password": true}}"#),
+        ("user/grant", r#"{"user": "root", "role": "root"}"#),
+        ("enable", "{}"),
+    ] {
+        let answer = http(&root, &it.cluster.address, &format!("POST /v3/auth/{path}"), body).await;
+        assert_eq!(answer.0, 200, "{answer:?}");
+    }
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path().display();
     let mut seed = 1;
@@ -59,6 +71,8 @@ fn the_users_are_in_force_before_the_first_key_is_restored() {
     it.cluster = it.dir.playground(&["--stores", "1"], "");
     assert_ne!(it.ctl("root", &format!("restore {location}")).code, Some(0));
     it.refused("bob", "txn scan", "unknown user");
+    let (_, of_etcd) = http(&root, &it.cluster.address, "POST /v3/auth/status", "{}").await;
+    assert!(of_etcd.contains("\"enabled\":true"), "{of_etcd}");
 }
 
 #[test]
