@@ -264,11 +264,6 @@ pub trait Workload: Send + Sync {
         Box::pin(std::future::ready(()))
     }
 
-    /// Returns further work that has to end while nodes are stopped with permits.
-    fn maintenance_probe(&self, _client: WorkloadClient) -> ClientTask {
-        Box::pin(async {})
-    }
-
     /// Returns the log in which the cluster is to record the versions of the workload's keys.
     fn commit_log(&self) -> Option<CommitLog> {
         None

@@ -344,10 +344,6 @@ impl RunState<'_> {
             self.until(deadline, |run| run.cluster.have_operators_finished())?;
             let names = self.cluster.stop_permitted(self.sim).map_err(RunFailure)?;
             if !names.is_empty() {
-                let number = self.workload.probes();
-                let client = self.new_client(number);
-                let probe = self.workload.maintenance_probe(client);
-                self.sim.executor.start(Host::Client(number), "probe", probe);
                 self.run_probes(&format_args!("permits to stop {}", names.join(" and ")))?;
             }
             self.cluster.restart_stopped(self.sim);

@@ -35,6 +35,7 @@ use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
 use kiva_client::{Client, FeedGroup, ReadFrom};
 
 use self::backup::BackupState;
+pub(crate) use self::backup::NoProgress;
 pub use self::bulk::BulkRequest;
 pub use self::features::{SwarmFeature, SwarmFeatures};
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
@@ -162,21 +163,19 @@ impl Workload for Swarm {
     }
 
     fn probes(&self) -> u64 {
-        3
+        4
     }
 
     fn probe(&self, client: WorkloadClient) -> ClientTask {
         let mut client = SwarmClient::new(client, &self.shared);
         Box::pin(async move {
+            if client.client.number == 3 {
+                return client.probe_backup().await;
+            }
             // Leases and known timestamps hide a fault at first.
             client.pause(3_000).await;
             client.commit_at_last().await;
         })
-    }
-
-    fn maintenance_probe(&self, client: WorkloadClient) -> ClientTask {
-        let mut client = SwarmClient::new(client, &self.shared);
-        Box::pin(async move { client.probe_backup().await })
     }
 
     fn commit_log(&self) -> Option<CommitLog> {

@@ -186,6 +186,7 @@ kiva_testkit::witnesses! {
     SchedulerFlaw::PermitsDecidedApart => Restarts(&[SwarmFeature::Members], TroubleKind::Calm),
     SchedulerFlaw::MembersUnasked =>
         Rights(&[SwarmFeature::Members, SwarmFeature::SchedulerOutages]),
+    SchedulerFlaw::ImportUnconfirmed => Rights(&[]),
     SchedulerFlaw::RecoveryKeepsPolicyVersion => Rights(&[SwarmFeature::JournalLosses]),
     SchedulerFlaw::AcceptedStaleReport => Narrowed(Scheduler, calm(), brisk),
     SchedulerFlaw::DiscoveryBeforeIdentity =>

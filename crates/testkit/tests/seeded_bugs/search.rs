@@ -237,6 +237,7 @@ fn every_seeded_bug_of_the_scheduler_is_found() {
         SchedulerFlaw::PermitsDecidedApart,
         SchedulerFlaw::NewestStoreOwnsAddress,
         SchedulerFlaw::MembersUnasked,
+        SchedulerFlaw::ImportUnconfirmed,
         SchedulerFlaw::RecoveryKeepsPolicyVersion,
         SchedulerFlaw::PolicyWithoutLease,
     ];

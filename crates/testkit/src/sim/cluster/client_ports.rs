@@ -18,8 +18,8 @@ use kiva_base::{
     Clock, IgnorePoison, Key, KeyError, KeyRange, RangeSet, RegionId, StoreId, Timestamp,
 };
 use kiva_client::rpc::{
-    CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
-    Spawn, StoreInfo, StorePort, StoreStatus,
+    CallError, Context, MemberList, MetadataChange, MetadataPage, MetadataPart, RegionInfo,
+    SchedulerCallError, SchedulerFuture, SchedulerPort, Spawn, StoreInfo, StorePort, StoreStatus,
 };
 use kiva_client::{ApiVersion, Client, Options, Ports};
 use kiva_kv::{CommandContext, Dispatch, Executor};
@@ -31,6 +31,7 @@ use super::keys;
 use super::message::{OpaqueBytes, RequestBody, StoreReply, StoreRequest};
 use super::operators::ConcurrentPool;
 use super::scheduler::{CLUSTER_ID, SimLeader};
+use super::users::SENDER;
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::store_service::{call_error, execute, execute_extension, target};
@@ -508,6 +509,41 @@ impl SchedulerPort for SimPorts {
 
     fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
         self.call_scheduler(async move |it| it.scheduler.range_changes(since).await)
+    }
+
+    fn export_metadata(
+        &self,
+        part: MetadataPart,
+        _: Bytes,
+    ) -> SchedulerFuture<Option<MetadataPage>> {
+        self.call_scheduler(async move |it| {
+            let settings = it.scheduler.export_settings().into_iter();
+            // These members have no keys of etcd.
+            let records = settings.filter(|_| part == MetadataPart::Settings);
+            let records = records.map(|(key, value)| (key.into(), value.into())).collect();
+            Ok(Some(MetadataPage { records, next: Bytes::new(), warnings: Vec::new() }))
+        })
+    }
+
+    fn plan_metadata(
+        &self,
+        records: Vec<(Bytes, Bytes)>,
+    ) -> SchedulerFuture<Option<Vec<MetadataChange>>> {
+        self.call_scheduler(async move |it| {
+            for (key, value) in &records {
+                it.scheduler.check_import(key, value, SENDER)?;
+            }
+            Ok(Some(it.scheduler.plan_import(&records, Some(SENDER))))
+        })
+    }
+
+    fn import_metadata(&self, records: Vec<(Bytes, Bytes)>) -> SchedulerFuture<Vec<String>> {
+        let imported = self.call_scheduler(async move |it| {
+            Ok(it.scheduler.import_settings(&records, Some(SENDER)).await)
+        });
+        Box::pin(async {
+            imported.await?.map_err(|error| SchedulerCallError::Unreachable(error.to_string()))
+        })
     }
 
     fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {

@@ -26,6 +26,8 @@ const AMPLE_COMMAND_MEMORY: usize = 64 << 20;
 pub enum Incident {
     /// In `operations`, the scheduler's leader loses its majority, and keeps its streams open.
     DeposedLeader,
+    /// In `operations`, the logs of one store, and then those of a majority, end in bad sectors.
+    BadLogEnds,
     /// In `members`, the founder comes back from a power failure of all with an empty directory.
     LostDirectory,
     /// In `members`, a voter is added to a lone member, and never started.
@@ -62,6 +64,8 @@ pub struct SimConfig {
     pub only_trouble: Option<super::TroubleKind>,
     /// True if the nodes enforce users, whose rights an administrator changes.
     pub has_users: bool,
+    /// True if that administrator also restores a backup with users. It needs all raw keys.
+    pub restores_users: bool,
     /// Settings of the LSM tree, if stores run on it instead of the memory engine.
     pub tree: Option<tree::Options>,
     /// Lowest limit of flow control in bytes per second: by default a few of the simulated writes.
@@ -187,6 +191,7 @@ impl SimConfig {
             applies_separately: rng.happens(Probability::percent(50)),
             has_maintenance: false,
             has_users: false,
+            restores_users: false,
             only_trouble: None,
             tree: None,
             write_rate_min: 500,

@@ -106,15 +106,18 @@ impl SimCluster {
                 | RequestBody::BackupTask(_)
                 | RequestBody::RawSnapshot(_)
         );
-        let machine = &self.machines[Self::position(host)];
         if let RequestBody::IsRunning(command) = request.body {
-            if machine.running().is_some() {
+            if self.machine(host).running().is_some() {
                 let is_alive = self.running_commands.contains_key(&command);
                 let reply = if is_alive { StoreReply::Done } else { StoreReply::Unknown };
                 self.reply(host, client, call, reply);
             }
             return;
         }
+        if let Some(refusal) = self.refuse_user((client, host), &request.body) {
+            return self.reply(host, client, call, refusal);
+        }
+        let machine = &self.machines[Self::position(host)];
         let Some(process) = &machine.process else {
             if is_command && !machine.has_lost_power {
                 self.reply(host, client, call, StoreReply::Refused);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_kv::KeyMode;
+use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::{SimConfig, WorkloadKind, keys, simulate_clients};
@@ -140,6 +140,8 @@ fn configure(config: &mut SimConfig, seed: u64, features: &SwarmFeatures) {
     config.task_stalls = with(SlowThreads, 2);
     config.has_maintenance = features.has(Maintenance);
     config.has_users = features.has(Users);
+    // A cluster has one restore at a time, and under version 2 the tenants have raw keys.
+    config.restores_users = !features.has(Backups) && config.api == ApiVersion::V1;
     config.fills_disks = features.has(NearlyFullDisks);
     // Below cluster version 7, a damaged entry needs a leader with a whole log.
     config.damages_logs = features.has(DamagedLogs) && !features.has(Upgrade);

@@ -40,7 +40,8 @@ pub(super) struct BackupState {
     pub(super) gaps: u64,
 }
 
-struct NoProgress;
+/// Progress that nobody watches.
+pub(crate) struct NoProgress;
 
 impl BackupProgress for NoProgress {
     fn begin(&self, _: &'static str, _: u64) {}
@@ -92,7 +93,7 @@ impl SwarmClient {
         }
     }
 
-    /// Completes a full backup in a location of its own, while some node is away.
+    /// Completes a full backup in a location of its own, while a node is away or a link is cut.
     pub(super) async fn probe_backup(&mut self) {
         while self.has(Backups) {
             let location = BackupLocation::in_memory();
@@ -155,7 +156,8 @@ impl SwarmClient {
             self.client.kv.mount(location.clone());
         }
         let job = BackupJob::new(self.cluster.clone(), location, limits, &NoProgress).await?;
-        let terms = StoreWorkers { are_required: is_mounted, have_tls: true, have_own_rate: false };
+        let are_required = is_mounted && rng.index(2) == 0;
+        let terms = StoreWorkers { are_required, have_tls: true, have_own_rate: false };
         if rng.index(3) == 0 { Ok(job) } else { job.on_stores(terms).await }
     }
 
