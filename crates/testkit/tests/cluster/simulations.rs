@@ -7,11 +7,14 @@ use kiva_api::commands::{COMMANDS, CommandInfo};
 use kiva_client::{ApiVersion, IsolationLevel};
 use kiva_testkit::sim::cluster::{
     CommandPlace, Incident, SimConfig, WorkloadKind, knobs, simulate, simulate_clients,
+    simulate_swarm,
 };
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
 use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
 use kiva_testkit::workload::rivals::{Contention, Retries, Rivals};
+use kiva_testkit::workload::swarm::SwarmFeature::{Gets, Partitions, Puts, Users};
+use kiva_testkit::workload::swarm::SwarmFeatures;
 
 const FAULT_TIME: Duration = Duration::from_secs(6);
 
@@ -443,6 +446,33 @@ fn placement_keeps_all_replicas_and_settles() {
 #[test]
 fn the_cluster_survives_its_administrator() {
     pass(0..seeds().div_ceil(5), WorkloadKind::Operations);
+}
+
+/// The sectors stay bad. A salvage, and for a majority a recovery, bring every write back.
+#[test]
+fn logs_that_end_in_bad_sectors_cost_no_write() {
+    // Even seeds have no other faults.
+    let runs = pass_with([0], WorkloadKind::Operations, Duration::ZERO, |config| {
+        config.only_incident = Some(Incident::BadLogEnds);
+        config.use_tree(0);
+    });
+    assert_eq!((fault_count(&runs, "salvaged logs"), fault_count(&runs, "recoveries")), (3, 1));
+}
+
+/// The user is served and refused by turns, also after a restore, and the workload never is.
+#[test]
+fn every_call_of_a_user_is_judged_by_its_rights() {
+    let pass = |seed| {
+        let features = SwarmFeatures::of_seed(seed).only(&[Users, Gets, Puts, Partitions]);
+        let trace = EventTrace::disabled();
+        simulate_swarm(seed, &features, FAULT_TIME, &trace, |_| {})
+            .unwrap_or_else(|it| panic!("seed {seed}: {it}"))
+    };
+    let runs = Vec::from_iter((0..seeds().div_ceil(3)).map(pass));
+    let events = ["admitted reads", "refused reads", "admitted calls of the workload"];
+    for event in events.into_iter().chain(["restores of users"]) {
+        assert!(fault_count(&runs, event) > 0, "no {event}");
+    }
 }
 
 /// Members that never start, die as learners, lose their directories or are switched off after

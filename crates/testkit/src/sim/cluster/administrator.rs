@@ -30,6 +30,15 @@ const REPAIR_TIME_MAX: Duration = Duration::from_secs(90);
 /// Length of a drain: longer than any incident, so that only a restart ends it.
 const DRAIN_TIME: Duration = Duration::from_secs(3_600);
 
+/// Fault of two machines at once.
+#[derive(Clone, Copy)]
+enum MajorityLoss {
+    /// Their disks are gone.
+    Disks,
+    /// Their logs end in bad sectors.
+    LogEnds,
+}
+
 struct Administrator {
     ports: SimPorts,
     /// Machines in a new order for each incident; the first ones are hit.
@@ -49,16 +58,22 @@ pub(super) async fn run(
     for election_timeout_ms in ["0", "1200"].into_iter().cycle() {
         this.set("election-timeout-ms", election_timeout_ms.to_owned()).await;
         this.rng.shuffle(&mut this.hosts);
-        match this.rng.index(9) {
+        match this.rng.index(11) {
             _ if only_incident == Some(Incident::DeposedLeader) => this.deposed_leader().await,
+            _ if only_incident == Some(Incident::BadLogEnds) => {
+                this.bad_log_end().await;
+                this.lost_majority(MajorityLoss::LogEnds).await;
+            }
             0 => this.empty_directories().await,
             1 => this.older_directories().await,
             2 => this.swapped_directories().await,
             3 => this.changed_replicas().await,
             4 => this.new_cluster().await,
-            5 => this.lost_majority().await,
+            5 => this.lost_majority(MajorityLoss::Disks).await,
             6 => this.silent_member().await,
             7 => this.drained_store().await,
+            8 => this.bad_log_end().await,
+            9 => this.lost_majority(MajorityLoss::LogEnds).await,
             _ => this.hung_disk().await,
         }
         this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
@@ -169,9 +184,28 @@ impl Administrator {
         .await;
     }
 
-    /// Two machines lose their disks, at a moment when the others have all committed entries. Their
-    /// logs may be damaged for a while.
-    async fn lost_majority(&mut self) {
+    /// The log of a store ends in a bad sector. The others serve its regions meanwhile.
+    async fn bad_log_end(&mut self) {
+        let hosts = [self.hosts[0]];
+        self.begin("bad ends of logs", &hosts);
+        self.stop(&hosts).await;
+        self.on_each(&hosts, SimCluster::damage_log_end).await;
+        self.start(&hosts).await;
+        self.notice().await;
+        self.expect_if_calm(SimCluster::check_available).await;
+        self.salvage(&hosts).await;
+    }
+
+    /// Gives up what bad sectors hide in the logs of these stores, and starts them.
+    async fn salvage(&mut self, hosts: &[Host]) {
+        self.stop(hosts).await;
+        self.on_each(hosts, SimCluster::salvage_log).await;
+        self.start(hosts).await;
+    }
+
+    /// Two machines lose their votes, at a moment when the others have all committed entries. The
+    /// recovery may meet damaged logs, and reads of tables that fail or are wrong.
+    async fn lost_majority(&mut self, loss: MajorityLoss) {
         let hosts = [self.hosts[0], self.hosts[1]];
         self.begin("recoveries", &hosts);
         self.expect(REPAIR_TIME_MAX, move |cluster| {
@@ -185,26 +219,47 @@ impl Administrator {
         })
         .await;
         self.stop(&hosts).await;
-        let lose = |it: &mut Machine| {
-            let empty = it.empty_directory();
-            std::mem::replace(&mut it.dir, empty).id
+        let lost = match loss {
+            MajorityLoss::Disks => self.lose_disks(&hosts).await,
+            MajorityLoss::LogEnds => {
+                self.on_each(&hosts, SimCluster::damage_log_end).await;
+                self.start(&hosts).await;
+                self.notice().await;
+                self.salvage(&hosts).await;
+                BTreeSet::new()
+            }
         };
-        let lost = BTreeSet::from_iter(self.each(&hosts, lose).await);
-        if self.rng.index(2) == 0 {
-            self.start(&hosts).await;
-        }
         self.notice().await;
         if self.with(|it| it.rng.index(3) > 0).await {
             self.ports.handle.run(SimCluster::damage_logs_for_a_while).await;
         }
+        let disturbs_reads = self.rng.index(2) == 0;
+        self.with(move |it| it.disturb_reads(disturbs_reads)).await;
         while let result @ (Ok(false) | Err(_)) = self.recover(&lost).await {
+            if self.rng.index(3) == 0 {
+                self.with(|it| it.disturb_reads(false)).await;
+            }
             self.ports.handle.post(move |it, sim| {
                 it.trace(sim, Host::Simulator, format_args!("recovery goes on: {result:?}"));
             });
             self.sleep(500..3_000).await;
         }
-        self.with(SimCluster::end_log_damage).await;
+        self.with(|it| it.disturb_reads(false)).await;
+        self.with(SimCluster::keep_log_damage).await;
         self.start(&hosts).await;
+    }
+
+    /// Empties the directories of stopped stores, which may start again. Returns their ids.
+    async fn lose_disks(&mut self, hosts: &[Host]) -> BTreeSet<StoreId> {
+        let lose = |it: &mut Machine| {
+            let empty = it.empty_directory();
+            std::mem::replace(&mut it.dir, empty).id
+        };
+        let lost = BTreeSet::from_iter(self.each(hosts, lose).await);
+        if self.rng.index(2) == 0 {
+            self.start(hosts).await;
+        }
+        lost
     }
 
     /// Runs a recovery, and may interrupt it. Returns true if nothing was left to do.
@@ -216,7 +271,8 @@ impl Administrator {
         };
         let survey = recovery.survey(lost).await?;
         // The administrator believes the plan, and waits for the disk only if it shows a loss.
-        let mut sources = survey.plan.steps.iter().filter_map(|step| step.source.as_ref());
+        let rebuilds = survey.plan.steps.iter().filter(|step| !step.ranges.is_empty());
+        let mut sources = rebuilds.filter_map(|step| step.source.as_ref());
         if sources.any(|it| it.has_lost_entries) {
             self.with(|it| it.count("plans with lost entries", 1)).await;
             self.with(SimCluster::end_log_damage).await;
@@ -394,6 +450,12 @@ impl Administrator {
     ) -> Vec<T> {
         let hosts = hosts.to_vec();
         self.with(move |it| hosts.iter().map(|host| change(it.machine(*host))).collect()).await
+    }
+
+    async fn on_each(&self, hosts: &[Host], action: fn(&mut SimCluster, Host)) {
+        for &host in hosts {
+            self.with(move |it| action(it, host)).await;
+        }
     }
 
     async fn with<T: Send + 'static>(

@@ -55,6 +55,9 @@ impl SimCluster {
                 return Err(format!("the scheduler names the wrong leader: {report:?}"));
             }
         }
+        if unavailable > 0 && status.restart_obstacle().is_none() {
+            return Err("the check before a restart passes".into());
+        }
         if status.regions.unavailable != unavailable {
             return Err(format!(
                 "{unavailable} regions are unavailable; status: {:?}",
@@ -81,6 +84,9 @@ impl SimCluster {
             || !self.covers_all()
         {
             return Err(format!("not healthy: {:?}, {:?}", status.messages, status.operators));
+        }
+        if let Some(obstacle) = status.restart_obstacle() {
+            return Err(format!("healthy, but the check before a restart fails: {obstacle}"));
         }
         self.check_status()?;
         self.check_placement()?;

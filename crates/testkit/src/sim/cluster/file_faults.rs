@@ -150,6 +150,21 @@ impl SimCluster {
         self.count("periods of wrong reads", u64::from(begins));
     }
 
+    /// Lets a sector of each file read as zeros from now on, and other such faults follow; or ends
+    /// them.
+    pub(super) fn disturb_reads(&mut self, is_on: bool) {
+        self.config.fails_reads = is_on;
+        self.config.reads_zeros = is_on;
+        for engine in self.machines.iter().map(|it| &it.dir.engine) {
+            match engine.disk() {
+                Some(disk) if is_on => disk.read_zeros_at(&engine.draw_bits(&mut self.rng)),
+                Some(disk) => disk.end_passing_faults(),
+                None => {}
+            }
+        }
+        self.count("recoveries with wrong reads", u64::from(is_on && self.config.tree.is_some()));
+    }
+
     /// Checks that every key can still be read on some store.
     pub(super) fn check_good_copies(&mut self) {
         if !self.config.has_file_faults() {

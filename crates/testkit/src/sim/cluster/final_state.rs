@@ -31,7 +31,12 @@ impl SimCluster {
         let mut applied: BTreeMap<RegionId, Vec<Index>> = BTreeMap::new();
         for machine in &self.machines {
             let Some(process) = machine.running() else { return false };
-
+            // An excluded replica has no status, and stays until it learns of its removal.
+            let is_open =
+                |(_, region): &(_, RegionId)| process.router.read_delegate(*region).is_some();
+            if !process.router.ranges().iter().all(is_open) {
+                return false;
+            }
             for status in process.store.statuses() {
                 // A peer that never had data has none to delete.
                 let Some(here) = &status.record else { continue };

@@ -3,7 +3,8 @@
 //! Damage may hit any durable record whose directory has its second copy. A segment gets it once,
 //! and it is taken back only if it hits an entry that two other stores have not applied, or that
 //! has been hit before, or if a sector has both copies of a directory. So the repair never needs an
-//! operator. A bit that flips back may hit any entry.
+//! operator. The [administrator](super::administrator) meets the other kinds: a bit in any entry of
+//! a recovery's survivor, and a bad sector at the end of a log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +27,8 @@ pub(super) struct LogDamage {
     entries: BTreeSet<(RegionId, Index)>,
     /// Bits that will flip back, by the position of their machine.
     passing: Vec<(usize, LogBit)>,
+    /// True once the administrator has given up records, so that a log may have unreadable ranges.
+    pub(super) is_salvaged: bool,
 }
 
 /// Size of a sector, in proportion to the tiny segments.
@@ -98,6 +101,28 @@ impl SimCluster {
         }
     }
 
+    /// Makes the sector with the last record of a stopped store's log bad, for good.
+    pub(super) fn damage_log_end(&mut self, host: Host) {
+        let disk = self.machine(host).dir.log_disk.clone();
+        let mut last = None;
+        inspect(&disk, &mut |it| last = Some((it.segment, it.offset))).expect("it has just run");
+        let (segment, offset) = last.expect("each start writes a record");
+        let start = offset / SECTOR_BYTES * SECTOR_BYTES;
+        disk.set_bad_sector(&file_name(segment), start..start + SECTOR_BYTES);
+        self.log_damage.segments.insert((Self::position(host), segment));
+    }
+
+    /// Does what `kiva ctl data salvage` does for the log of a stopped store.
+    pub(super) fn salvage_log(&mut self, host: Host) {
+        self.machine(host).apply_crash();
+        let disk = self.machine(host).dir.log_disk.clone();
+        if has_hidden_records(&disk) {
+            Log::give_up_hidden_records(&disk).expect("the disk works otherwise");
+            self.log_damage.is_salvaged = true;
+            self.count("salvaged logs", 1);
+        }
+    }
+
     /// Takes back a bad sector that a recycled segment has brought to the end of a log, where it
     /// prevents the start. Returns true if there may have been one.
     pub(super) fn mend_recycled_sectors(&mut self, host: Host) -> bool {
@@ -105,7 +130,7 @@ impl SimCluster {
         let disk = &self.machines[position].dir.log_disk;
         let hit = self.log_damage.segments.iter().filter(|it| it.0 == position);
         let hit = Vec::from_iter(hit.map(|it| file_name(it.1)));
-        if hit.is_empty() {
+        if hit.is_empty() || !self.config.damages_logs {
             return false;
         }
         let mut names = disk.list().unwrap_or_default();
@@ -114,6 +139,12 @@ impl SimCluster {
             disk.set_bad_sector(name, 0..0);
         }
         !names.is_empty()
+    }
+
+    /// Leaves these bits flipped for good.
+    pub(super) fn keep_log_damage(&mut self) {
+        let bits = self.log_damage.passing.drain(..).count();
+        self.count("damaged logs after recoveries", bits as u64);
     }
 
     /// Flips these bits back.

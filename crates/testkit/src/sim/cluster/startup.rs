@@ -10,7 +10,9 @@ use kiva_base::{Clock, StoreId};
 use kiva_control::agent::AgentOptions;
 use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
-use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
+use kiva_control::registration::{
+    accept_unreadable, check_directory, first_log_report, register_store, verify_log,
+};
 use kiva_control::report_queue::ReportQueue;
 use kiva_control::store::{
     self, ConnectedStore, Registration, StoreData, StoreOptions, StorePorts,
@@ -89,10 +91,12 @@ impl SimCluster {
             Err(_) if self.mend_recycled_sectors(host) => Log::open(disk, options)?,
             opened => opened?,
         };
-        let machine = self.machine(host);
-        if !opened.damage.is_empty() && !may_be_damaged || !opened.unreadable.is_empty() {
+        if !opened.damage.is_empty() && !may_be_damaged
+            || !opened.unreadable.is_empty() && !self.log_damage.is_salvaged
+        {
             return Err("the log is damaged without a disk fault".into());
         }
+        let machine = self.machine(host);
         let lost_below = if machine.is_excluded { u64::MAX } else { machine.lost_below };
         let id = machine.dir.id;
         let registration = Registration {
@@ -277,7 +281,7 @@ impl SimCluster {
 }
 
 impl StartingStore {
-    async fn register(self, engine: SimEngine) -> Result<Self, StartError> {
+    async fn register(mut self, engine: SimEngine) -> Result<Self, StartError> {
         let Self { ports, scheduler, registration, opened } = &self;
         let api = registration.api;
         let cluster = scheduler.members().cluster();
@@ -288,6 +292,7 @@ impl StartingStore {
         let report = first_log_report(opened, ident.is_some());
         let attempt = || verify_log(scheduler, store.id, &opened.log, report);
         let verdict = retry_during_election(&ports.clock, || false, attempt).await?;
+        accept_unreadable(&mut self.opened, &verdict);
         Ok(Self { registration: Registration::from_verdict(store, api, verdict), ..self })
     }
 }
