@@ -7,6 +7,7 @@
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::meta::{ApplyState, load_regions};
+use kiva_raftstore::options::Options;
 use kiva_raftstore::repair::widen;
 
 use super::SimCluster;
@@ -63,19 +64,37 @@ impl SimCluster {
         let own = &copies[position];
         let is_hit = |region: &Region| own.lost.iter().any(|(_, it)| it.overlaps(&region.range));
         let mut regions = copies.iter().flat_map(|it| &it.records).filter(|(it, _)| is_hit(it));
+        let is_lost_twice = own.lost.iter().any(|(cf, range)| {
+            copies.iter().filter(|it| !it.lost_in(*cf).within(range).is_empty()).count() > 1
+        });
+        // A leader keeps its log for the last good copy only up to this size.
+        let is_log_small = self.config.options.log_bytes_max < Options::new(0).log_bytes_max;
         if without_copy(&copies).is_some()
+            || is_lost_twice && is_log_small
             || !regions.all(|(region, state)| self.has_sources((region, state), own, &copies))
         {
             return disk.undo(bit, damage);
         }
-        let is_lost_twice = |(cf, range): &(Cf, KeyRange)| {
-            copies.iter().filter(|it| !it.lost_in(*cf).within(range).is_empty()).count() > 1
-        };
-        self.count("keys lost on two stores", u64::from(own.lost.iter().any(is_lost_twice)));
+        if is_lost_twice {
+            self.count("keys lost on two stores", 1);
+            self.reveal_damage_unless_logs_are_long();
+        }
         self.trace(sim, self.machines[position].host, format_args!("{event} in the engine"));
         self.count(counted, 1);
         let damaged = copies.iter().filter(|it| !it.lost.is_empty()).count();
         self.count("times with three damaged stores", u64::from(damaged >= 3));
+    }
+
+    /// Scrubs all stores. The last good copy is of no use once it has fallen behind the log, which
+    /// a leader prevents only if it knows of its damage.
+    fn reveal_damage_unless_logs_are_long(&self) {
+        if self.config.options.log_entries_max >= Options::new(0).log_entries_max {
+            return;
+        }
+        for engine in self.machines.iter().map(|it| &it.dir.engine) {
+            let tree = engine.tree().expect("only a tree has files");
+            engine.inspect(|| tree.verify(&mut |_| ())).expect("reads the files");
+        }
     }
 
     /// Returns true if each key of a region that `own` has lost is intact on a lasting source.
