@@ -235,7 +235,8 @@ impl<'a> Replay<'a> {
 
     /// A feed may miss imports, and versions that a range deletion has removed before it read them.
     /// It resets these keys, which its copy has to show. A flashback replaces a commit that has
-    /// calculated the same timestamp.
+    /// calculated the same timestamp. A commit that is repeated after a range deletion has removed
+    /// its record writes that again, behind the feed.
     fn check_feed(&self, feed: &ObservedFeed) -> Result<(), Anomaly> {
         let ObservedFeed { after, until, end, changes } = feed;
         if !changes.is_sorted_by_key(|it| it.commit_ts) {
@@ -255,8 +256,14 @@ impl<'a> Replay<'a> {
                 let replaces = |by: &ObservedFlashback| {
                     by.commit_ts == it.commit_ts && it.applied < by.prepared
                 };
-                let is_required =
-                    !it.is_import() && !is_removed && !self.flashbacks.iter().any(replaces);
+                let repeats = |first: &Version| {
+                    (first.start_ts, first.commit_ts) == (start_ts, commit_ts)
+                        && log.deletions.iter().any(|at| (first.applied..it.applied).contains(at))
+                };
+                let is_required = !it.is_import()
+                    && !is_removed
+                    && !self.flashbacks.iter().any(replaces)
+                    && !log.versions.iter().any(repeats);
                 let is_inside = *after < it.commit_ts && it.commit_ts <= *until;
                 (is_inside && (is_required || found.contains(&change))).then_some(change)
             };
