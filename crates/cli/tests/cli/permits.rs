@@ -165,7 +165,9 @@ fn a_copied_address_is_refused_also_after_a_cold_start() {
     let address = kiva_launcher::free_address();
     let owner = dir.store_at("a", &scheduler, [&address, &address, any]);
     let other = dir.store("b", &scheduler);
-    [owner, other, scheduler].into_iter().for_each(Server::kill);
+    for server in [owner, other, scheduler] {
+        server.kill();
+    }
 
     // Until the first region is loaded, its store counts as empty and is refused in any case.
     let scheduler = dir.scheduler("one");
