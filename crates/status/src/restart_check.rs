@@ -63,7 +63,10 @@ impl StatusDocument {
     }
 
     fn members_with(&self, fault: &str, has: impl Fn(&MemberSummary) -> bool) -> Option<String> {
-        listed(fault, "member", self.members.iter().filter(|it| has(it)).map(|it| &it.name))
+        // The status of release 0.5 has only names.
+        let name =
+            |it: &MemberSummary| if it.id == 0 { it.name.clone() } else { it.id.to_string() };
+        listed(fault, "member", self.members.iter().filter(|it| has(it)).map(name))
     }
 
     fn stores_with(&self, fault: &str, has: impl Fn(&StoreSummary) -> bool) -> Option<String> {

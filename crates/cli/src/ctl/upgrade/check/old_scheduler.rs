@@ -51,7 +51,7 @@ pub(super) async fn status(
 
 fn member(member: &MemberDetail, can_stop: bool) -> MemberSummary {
     MemberSummary {
-        name: member.name.clone(),
+        id: member.id,
         state: if member.is_heard { MemberState::Follower } else { MemberState::Disconnected },
         is_learner: !member.is_voter,
         standing: NodeStanding { can_stop: Some(can_stop), ..Default::default() },
