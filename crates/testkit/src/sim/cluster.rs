@@ -262,6 +262,7 @@ impl SimCluster {
         }
         cluster.start_stream_checks();
         if cluster.config.has_users {
+            cluster.users.has_stores = !cluster.config.hosts_scheduler;
             cluster.start_users(sim);
         }
         if cluster.config.loses_range_journal {

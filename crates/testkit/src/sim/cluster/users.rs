@@ -69,6 +69,8 @@ pub(super) struct UsersModel {
     /// True while the changes go on although the faults have ended.
     pub(super) is_prolonged: bool,
     is_changing: bool,
+    /// True if the cluster has stores, which the user then calls.
+    pub(super) has_stores: bool,
 }
 
 /// Connection of a node to a leader.
@@ -156,7 +158,7 @@ impl SimCluster {
         let ports = self.client_ports(Host::Simulator, 0);
         let changes = administrator::run(ports.clone(), sim.rng.stream("users"));
         sim.executor.start(Host::Simulator, "user administrator", changes);
-        if !self.config.hosts_scheduler {
+        if self.users.has_stores {
             self.spawner.start("user", calls::keep_reading(ports.clone(), sim.rng.stream("user")));
         }
         self.spawner.start("judge of users", async move {

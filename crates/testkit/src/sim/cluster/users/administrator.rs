@@ -87,7 +87,7 @@ impl UserAdministrator {
             };
             self.change(ask_again).await;
         }
-        if handle.run(|it, _| !it.config.hosts_scheduler).await {
+        if handle.run(|it, _| it.users.has_stores).await {
             let served = calls::served_keys(&self.ports).await;
             assert_eq!(
                 served,
