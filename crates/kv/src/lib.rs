@@ -74,7 +74,7 @@ pub mod orphans;
 pub mod range_journal;
 pub mod raw;
 pub mod safe_ts;
-mod salvage;
+pub mod salvage;
 mod slow_query_log;
 pub mod split;
 pub mod txn;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kiva_base::Timestamp;
 use kiva_base::api_version::{ApiVersion, KeyMode};
+use kiva_base::{RegionId, Timestamp};
 use kiva_engine::{LostRange, WriteBatch};
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_txn::salvage::MissingValues;
@@ -20,10 +20,31 @@ use crate::range_journal::keys_of;
 /// Command that deletes the versions of a region that lack their values, and counts them.
 struct DropMissingValues(Arc<AtomicU64>);
 
+/// Keys of a region that its leader cannot read.
+pub struct RegionLoss {
+    leader: Arc<PeerInfo>,
+    /// The keys, with their files.
+    pub lost: Vec<LostRange>,
+    /// True if all other replicas have answered that they lack them too.
+    pub is_beyond_repair: bool,
+}
+
 impl Executor {
-    /// Gives up lost ranges of a region that this store leads. Returns the number of transactional
-    /// values that are now deleted. After an error the call can be repeated.
-    pub async fn salvage(&self, leader: &PeerInfo, lost: Vec<LostRange>) -> Result<u64, Error> {
+    /// Returns what a salvage would give up, if this store leads the region.
+    pub fn find_loss(&self, region: RegionId) -> Option<RegionLoss> {
+        let delegate = self.router().read_delegate(region)?;
+        let leader = Some(delegate.info()).filter(|it| it.is_leader())?;
+        let mut lost = self.router().engine().lost_ranges();
+        lost.retain_mut(|it| {
+            it.range = it.range.intersect(&leader.region.range);
+            !it.range.is_empty()
+        });
+        Some(RegionLoss { leader, lost, is_beyond_repair: delegate.is_beyond_repair() })
+    }
+
+    /// Gives up these keys. Returns the number of transactional values that are now deleted. After
+    /// an error the call can be repeated.
+    pub async fn salvage(&self, RegionLoss { leader, lost, .. }: RegionLoss) -> Result<u64, Error> {
         let ctx = CommandContext {
             region: leader.region.id.get(),
             epoch: Some(leader.region.epoch),

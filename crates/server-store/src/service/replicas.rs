@@ -110,27 +110,19 @@ impl Replicas for ReplicasService {
     ) -> Result<Response<SalvageResponse>, Status> {
         let SalvageRequest { store_id, region_id, accepted } = request.into_inner();
         self.check_store(store_id)?;
-        let router = self.executor.router();
-        let delegate = RegionId::new(region_id).and_then(|id| router.read_delegate(id));
-        let delegate = delegate
-            .filter(|it| it.info().is_leader())
-            .ok_or_else(|| Status::unavailable("the region has no leader, or a new one"))?;
-        let leader = delegate.info();
-        let mut lost = router.engine().lost_ranges();
-        lost.retain_mut(|it| {
-            it.range = it.range.intersect(&leader.region.range);
-            !it.range.is_empty()
-        });
+        let loss = RegionId::new(region_id).and_then(|id| self.executor.find_loss(id));
+        let loss =
+            loss.ok_or_else(|| Status::unavailable("the region has no leader, or a new one"))?;
         let mut response = SalvageResponse {
-            lost: lost.iter().map(describe_lost).collect(),
-            is_beyond_repair: delegate.is_beyond_repair(),
+            lost: loss.lost.iter().map(describe_lost).collect(),
+            is_beyond_repair: loss.is_beyond_repair,
             deleted_values: 0,
         };
         if let Some(accepted) = accepted {
             if accepted != response {
                 return Err(Status::aborted("its damage has changed meanwhile"));
             }
-            let salvaged = self.executor.salvage(&leader, lost).await;
+            let salvaged = self.executor.salvage(loss).await;
             response.deleted_values = salvaged.map_err(|it| Status::aborted(it.to_string()))?;
         }
         Ok(Response::new(response))

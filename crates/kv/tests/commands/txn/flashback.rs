@@ -99,7 +99,8 @@ fn a_flashback_is_journaled_only_if_it_removes_locks() {
 #[test]
 fn a_salvage_is_journaled_as_a_deletion_of_its_region() {
     let store = Store::new();
-    block_on(store.executor.salvage(&store.router.regions()[0], Vec::new())).unwrap();
+    let loss = store.executor.find_loss(store.router.regions()[0].region.id).unwrap();
+    block_on(store.executor.salvage(loss)).unwrap();
     let [entry] = store.oracle.journal().try_into().unwrap();
     assert_eq!((entry.range, entry.commit_ts), (kiva_base::KeyRange::ALL, Timestamp::ZERO));
 }
