@@ -77,11 +77,14 @@ impl MultiEntryWrite for RawDeleteRange {
 /// Returns true if a range of a shared family is known to have no long value of a transaction:
 /// no record that could refer to one has such a key.
 fn lacks_txns(view: &RegionView<'_>, cf: Cf, range: &KeyRange) -> Result<bool, Error> {
-    // The record of a value precedes it, and so may lie before such a start.
-    if cf != Cf::Default || codec::encoded_prefix_len(range.start()).is_some() {
+    if cf != Cf::Default {
         return Ok(false);
     }
-    let first = |cf| view.snapshot.iter(cf, range, Order::Forward).next_key();
+    // The record of a value precedes it, and so may lie before a start within its key's versions.
+    let key_len = codec::encoded_prefix_len(range.start()).unwrap_or(range.start().len());
+    let records = KeyRange::new(range.start().slice(..key_len), range.end().clone())
+        .expect("a prefix of the start precedes the end");
+    let first = |cf| view.snapshot.iter(cf, &records, Order::Forward).next_key();
     Ok(first(Cf::Lock)?.is_none() && first(Cf::Write)?.is_none())
 }
 
