@@ -25,7 +25,7 @@ use crate::disk_space::DiskSpaceMonitor;
 use crate::footer_copy::{CopyExtent, FooterCopy};
 use crate::format::{
     self, DecodedHeader, DirectoryItem, DirectoryItems, RECORD_HEADER, RecordHeader,
-    SEGMENT_HEADER, SegmentHeader, TRAILER,
+    SEGMENT_HEADER, SegmentHeader, TRAILER, Trailer,
 };
 use crate::index::{PayloadCursor, RegionIndex};
 use crate::limits::{SEGMENT_SIZE_MIN, SEGMENTS_PREPARED_MAX};
@@ -217,11 +217,11 @@ pub(crate) fn read_files(disk: &dyn Disk) -> Result<LogFiles, LogOpenError> {
             let previous = files.used.get(&(number - 1));
             let follows_spare = files.unused.last().is_some_and(|it| it.number == number - 1)
                 || files.incomplete.last() == Some(&(number - 1));
-            if follows_spare || previous.is_some_and(|it| !it.scan.is_sealed) {
+            if follows_spare || previous.is_some_and(|it| it.sealed_end().is_none()) {
                 files.incomplete.push(number);
                 continue;
             }
-            used.scan.base = previous.map(|it| it.base() + it.scan.end as u64);
+            used.scan.base = previous.and_then(|it| Some(it.base() + it.sealed_end()?));
         }
         files.used.insert(number, used);
     }
@@ -237,6 +237,15 @@ impl SegmentFile {
     /// Returns the size of the file.
     pub(crate) fn size(&self) -> u64 {
         self.prepared.size
+    }
+
+    /// Returns the offset after the footer, if it has one. The trailer vouches for a damaged one.
+    fn sealed_end(&self) -> Option<u64> {
+        if self.scan.is_sealed {
+            return Some(self.scan.end as u64);
+        }
+        let PreparedSegment { number, file, size, .. } = &self.prepared;
+        Trailer::read(&**file, *size, *number).map(|it| u64::from(it.footer) + u64::from(it.size))
     }
 
     pub(crate) fn footer_copy(&self) -> FooterCopy {

@@ -68,12 +68,19 @@ pub(crate) struct SegmentScan {
     pub(crate) base: Option<u64>,
 }
 
+impl Trailer {
+    /// Reads the trailer of a segment. Returns `None` if it is missing or invalid.
+    pub(crate) fn read(file: &dyn DiskFile, size: u64, segment: u32) -> Option<Self> {
+        let mut bytes = [0; TRAILER];
+        file.read_at(size.checked_sub(TRAILER as u64)?, &mut bytes).ok()?;
+        Self::decode(&bytes, segment)
+    }
+}
+
 impl SegmentScan {
     /// Reads the footer of a segment. Returns `None` if it is missing or invalid.
     pub(crate) fn footer(file: &dyn DiskFile, size: u64, segment: u32) -> Option<Self> {
-        let mut trailer = [0; TRAILER];
-        file.read_at(size.checked_sub(TRAILER as u64)?, &mut trailer).ok()?;
-        let trailer = Trailer::decode(&trailer, segment)?;
+        let trailer = Trailer::read(file, size, segment)?;
         let mut bytes = vec![0; trailer.size as usize];
         file.read_at(u64::from(trailer.footer), &mut bytes).ok()?;
         let offset = trailer.footer as usize;

@@ -8,6 +8,7 @@ use kiva_raft::{Entry, Index};
 use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, open, region, write};
 use crate::disk::{Disk, MemoryDisk, OpenMode};
 use crate::footer_copy::FooterCopy;
+use crate::format::Trailer;
 use crate::limits::{FOOTER_CHUNK_BYTES_MAX, HELD_SEGMENTS_MAX, LOG_SCRUB_STEP_BYTES};
 use crate::segment::{file_name, kept_file_name};
 use crate::{Log, LogBatch, LogOpenError, Options, inspect};
@@ -191,6 +192,27 @@ fn records_that_a_bad_sector_hides_are_lost_only_by_a_salvage_and_never_silently
         own.repair(&originals(count, 1_000)).expect("writes");
         collect_all(&opened.log);
         assert_eq!(super::open_with(&crash(&lasting), options).unreadable, []);
+    }
+}
+
+#[test]
+fn a_damaged_footer_does_not_let_the_next_segment_pass_for_unused() {
+    let options = Options { segment_size: 64 * 1024 };
+    let disk = MemoryDisk::new();
+    let log = super::open_with(&disk, options).log;
+    for index in 1..=60 {
+        append(&log, 1, &entries(1, index..index + 1, 1_000));
+    }
+    let disk = crash(&disk);
+    let first = disk.open(&file_name(1), OpenMode::Existing).expect("exists");
+    let size = first.size().expect("reads");
+    let footer = Trailer::read(&*first, size, 1).expect("the segment is sealed").footer;
+    for offset in [u64::from(footer), size - 1] {
+        let disk = crash(&disk);
+        disk.flip_bit(&file_name(1), offset, 0);
+        disk.set_bad_sector(&file_name(2), 0..4096);
+        let refusal = Log::open(Arc::new(disk), options).map(drop);
+        assert!(matches!(refusal, Err(LogOpenError::HiddenRecords { .. })), "{refusal:?}");
     }
 }
 
