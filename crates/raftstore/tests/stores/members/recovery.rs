@@ -9,7 +9,9 @@ use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::read_delegate::PeerInfo;
-use kiva_raftstore::recovery::{Plan, PlannedStep, Unsettled, force_single_voter, plan};
+use kiva_raftstore::recovery::{
+    Plan, PlannedStep, ReplicaState, Unsettled, force_single_voter, plan,
+};
 use kiva_testkit::stepped::{
     MachinePart, REGION, TestCluster, full_region, learner, peer, peer_id, put, region_id, store_id,
 };
@@ -162,6 +164,20 @@ fn a_region_with_a_majority_is_left_alone_and_its_leader_refuses_a_rebuild() {
     let plan = plan(&mistaken, &[], &[], &[store_id(1)]).unwrap();
     assert!(!run_step(&mut cluster, &plan.steps[0]));
     put(&mut cluster, 1, "a").unwrap();
+}
+
+#[test]
+fn of_two_survivors_with_the_same_log_the_undamaged_one_is_chosen() {
+    let mut cluster = TestCluster::led(5);
+    lose(&mut cluster, &[1, 2, 3]);
+    let damages: [fn(&mut ReplicaState); 2] =
+        [|it| it.has_lost_entries = true, |it| it.has_lost_keys = true];
+    for (damage, damaged) in damages.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let mut replicas = [4, 5].map(|it| cluster.router(it).replica_states().unwrap().remove(0));
+        damage(&mut replicas[damaged]);
+        let plan = plan(&replicas, &[], &[], &[store_id(4)]).unwrap();
+        assert_eq!(plan.steps[0].source.as_ref(), Some(&replicas[1 - damaged]));
+    }
 }
 
 #[test]
