@@ -459,6 +459,21 @@ fn logs_that_end_in_bad_sectors_cost_no_write() {
     assert_eq!((fault_count(&runs, "salvaged logs"), fault_count(&runs, "recoveries")), (3, 1));
 }
 
+/// The damage stays. A salvage lists just the keys without a good copy, and a recovery warns of
+/// them. Either a salvage or their deletion ends with a healthy cluster.
+#[test]
+fn the_tools_name_the_keys_that_have_no_good_copy() {
+    let runs = pass_with([0, 2, 4, 6], WorkloadKind::Operations, Duration::ZERO, |config| {
+        config.only_incident = Some(Incident::LostKeys);
+        config.use_tree(0);
+    });
+    let salvages = fault_count(&runs, "salvages of keys");
+    assert!((1..8).contains(&salvages), "{salvages} of 8 incidents end with a salvage");
+    for name in ["ranges without a good copy", "plans with lost keys"] {
+        assert!(fault_count(&runs, name) > 0, "no {name}");
+    }
+}
+
 /// The user is served and refused by turns, also after a restore, and the workload never is.
 #[test]
 fn every_call_of_a_user_is_judged_by_its_rights() {

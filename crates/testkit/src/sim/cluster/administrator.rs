@@ -1,7 +1,9 @@
 //! Administrator who causes one incident after another, takes a while to notice, and repairs it.
 //!
 //! Each incident begins on a healthy cluster, and has to end with one. In between, the status has
-//! to agree with the [facts](super::facts). No incident may lose an acknowledged write.
+//! to agree with the [facts](super::facts). No incident may lose a write of the workload.
+
+mod lost_keys;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,10 +33,12 @@ const REPAIR_TIME_MAX: Duration = Duration::from_secs(90);
 const DRAIN_TIME: Duration = Duration::from_secs(3_600);
 
 /// Fault of two machines at once.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum MajorityLoss {
     /// Their disks are gone.
     Disks,
+    /// Their disks are gone, and the others lose some keys to damaged files.
+    DisksAndKeys,
     /// Their logs end in bad sectors.
     LogEnds,
 }
@@ -58,11 +62,16 @@ pub(super) async fn run(
     for election_timeout_ms in ["0", "1200"].into_iter().cycle() {
         this.set("election-timeout-ms", election_timeout_ms.to_owned()).await;
         this.rng.shuffle(&mut this.hosts);
-        match this.rng.index(11) {
+        let has_files = this.with(|it| it.config.tree.is_some()).await;
+        match this.rng.index(if has_files { 13 } else { 11 }) {
             _ if only_incident == Some(Incident::DeposedLeader) => this.deposed_leader().await,
             _ if only_incident == Some(Incident::BadLogEnds) => {
                 this.bad_log_end().await;
                 this.lost_majority(MajorityLoss::LogEnds).await;
+            }
+            _ if only_incident == Some(Incident::LostKeys) => {
+                this.lost_keys().await;
+                this.lost_majority(MajorityLoss::DisksAndKeys).await;
             }
             0 => this.empty_directories().await,
             1 => this.older_directories().await,
@@ -74,7 +83,9 @@ pub(super) async fn run(
             7 => this.drained_store().await,
             8 => this.bad_log_end().await,
             9 => this.lost_majority(MajorityLoss::LogEnds).await,
-            _ => this.hung_disk().await,
+            10 => this.hung_disk().await,
+            11 => this.lost_keys().await,
+            _ => this.lost_majority(MajorityLoss::DisksAndKeys).await,
         }
         this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
         if this.with(|it| it.have_faults_ended).await {
@@ -208,6 +219,9 @@ impl Administrator {
     async fn lost_majority(&mut self, loss: MajorityLoss) {
         let hosts = [self.hosts[0], self.hosts[1]];
         self.begin("recoveries", &hosts);
+        if loss == MajorityLoss::DisksAndKeys {
+            self.write_victims().await;
+        }
         self.expect(REPAIR_TIME_MAX, move |cluster| {
             cluster.check_healthy()?;
             cluster.check_survivors(hosts)?;
@@ -220,7 +234,7 @@ impl Administrator {
         .await;
         self.stop(&hosts).await;
         let lost = match loss {
-            MajorityLoss::Disks => self.lose_disks(&hosts).await,
+            MajorityLoss::Disks | MajorityLoss::DisksAndKeys => self.lose_disks(&hosts).await,
             MajorityLoss::LogEnds => {
                 self.on_each(&hosts, SimCluster::damage_log_end).await;
                 self.start(&hosts).await;
@@ -228,6 +242,10 @@ impl Administrator {
                 self.salvage(&hosts).await;
                 BTreeSet::new()
             }
+        };
+        let lost_keys = match loss {
+            MajorityLoss::DisksAndKeys => Some(self.damage_victims().await),
+            _ => None,
         };
         self.notice().await;
         if self.with(|it| it.rng.index(3) > 0).await {
@@ -247,6 +265,9 @@ impl Administrator {
         self.with(|it| it.disturb_reads(false)).await;
         self.with(SimCluster::keep_log_damage).await;
         self.start(&hosts).await;
+        if let Some(lost_keys) = lost_keys {
+            self.settle_victims(lost_keys).await;
+        }
     }
 
     /// Empties the directories of stopped stores, which may start again. Returns their ids.
@@ -272,8 +293,11 @@ impl Administrator {
         let survey = recovery.survey(lost).await?;
         // The administrator believes the plan, and waits for the disk only if it shows a loss.
         let rebuilds = survey.plan.steps.iter().filter(|step| !step.ranges.is_empty());
-        let mut sources = rebuilds.filter_map(|step| step.source.as_ref());
-        if sources.any(|it| it.has_lost_entries) {
+        let sources = Vec::from_iter(rebuilds.filter_map(|step| step.source.clone()));
+        for source in sources.clone() {
+            self.with(move |it| it.check_planned_source(&source)).await;
+        }
+        if sources.iter().any(|it| it.has_lost_entries) {
             self.with(|it| it.count("plans with lost entries", 1)).await;
             self.with(SimCluster::end_log_damage).await;
             return Ok(false);
@@ -340,7 +364,7 @@ impl Administrator {
             match drain.run(&self.ports.clock, ask, drop).await {
                 Ok(_) => break,
                 Err(DrainError::GaveUp(answer)) if is_calm => {
-                    self.with(move |it| it.invariants.fail(format!("no drain: {answer:?}"))).await;
+                    self.fail(format!("no drain: {answer:?}")).await;
                 }
                 Err(_) => self.ports.clock.sleep(POLL_INTERVAL).await,
             }
@@ -387,12 +411,16 @@ impl Administrator {
     }
 
     /// Waits until `check` passes, and fails the run after `limit` without other faults.
-    async fn expect(
+    async fn expect<T: Send + 'static>(
         &self,
         mut limit: Duration,
-        check: impl Fn(&mut SimCluster) -> Result<(), String> + Copy + Send + 'static,
-    ) {
-        while let Err(violation) = self.with(check).await {
+        check: impl Fn(&mut SimCluster) -> Result<T, String> + Clone + Send + 'static,
+    ) -> T {
+        loop {
+            let violation = match self.with(check.clone()).await {
+                Ok(passed) => return passed,
+                Err(violation) => violation,
+            };
             if limit.is_zero() {
                 self.with(move |it| it.invariants.fail(violation + "\n" + &it.describe())).await;
             }
@@ -401,6 +429,10 @@ impl Administrator {
             }
             self.ports.clock.sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn fail(&self, violation: String) {
+        self.with(move |it| it.invariants.fail(violation)).await;
     }
 
     fn begin(&self, incident: &'static str, hosts: &[Host]) {

@@ -28,6 +28,9 @@ pub enum Incident {
     DeposedLeader,
     /// In `operations`, the logs of one store, and then those of a majority, end in bad sectors.
     BadLogEnds,
+    /// In `operations`, all replicas lose some keys, and then the survivors of a recovery. Needs
+    /// the tree.
+    LostKeys,
     /// In `members`, the founder comes back from a power failure of all with an empty directory.
     LostDirectory,
     /// In `members`, a voter is added to a lone member, and never started.

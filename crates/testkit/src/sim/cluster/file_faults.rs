@@ -2,12 +2,14 @@
 //!
 //! Any store may be damaged at any time, also where others have lost the same keys. But damage that
 //! stays is taken back unless each key keeps a good copy on a voter that is not leaving. So only a
-//! later step of Kiva can take the last one. Faults that pass may hit all copies at once.
+//! later step of Kiva can take the last one. Faults that pass may hit all copies at once. An
+//! administrator, who can give keys up, also [loses some of its own](SimCluster::lose_keys).
 
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
-use kiva_engine::Cf;
+use kiva_engine::{Cf, Engine};
 use kiva_raftstore::meta::{ApplyState, load_regions};
 use kiva_raftstore::options::Options;
+use kiva_raftstore::recovery::ReplicaState;
 use kiva_raftstore::repair::widen;
 
 use super::SimCluster;
@@ -69,7 +71,7 @@ impl SimCluster {
         });
         // A leader keeps its log for the last good copy only up to this size.
         let is_log_small = self.config.options.log_bytes_max < Options::new(0).log_bytes_max;
-        if without_copy(&copies).is_some()
+        if self.without_copy(&copies).is_some()
             || is_lost_twice && is_log_small
             || !regions.all(|(region, state)| self.has_sources((region, state), own, &copies))
         {
@@ -77,7 +79,11 @@ impl SimCluster {
         }
         if is_lost_twice {
             self.count("keys lost on two stores", 1);
-            self.reveal_damage_unless_logs_are_long();
+            // The last good copy is of no use once it has fallen behind the log, which a leader
+            // prevents only if it knows of its damage.
+            if self.config.options.log_entries_max < Options::new(0).log_entries_max {
+                self.scrub_all();
+            }
         }
         self.trace(sim, self.machines[position].host, format_args!("{event} in the engine"));
         self.count(counted, 1);
@@ -85,12 +91,49 @@ impl SimCluster {
         self.count("times with three damaged stores", u64::from(damaged >= 3));
     }
 
-    /// Scrubs all stores. The last good copy is of no use once it has fallen behind the log, which
-    /// a leader prevents only if it knows of its damage.
-    fn reveal_damage_unless_logs_are_long(&self) {
-        if self.config.options.log_entries_max >= Options::new(0).log_entries_max {
-            return;
+    /// Damages the files of all stores within a range, until some of its keys have no good
+    /// copy. Returns those. Only damage that reaches other keys is taken back.
+    pub(super) fn lose_keys(&mut self, range: &KeyRange) -> RangeSet {
+        let engines = Vec::from_iter(self.machines.iter().map(|it| it.dir.engine.clone()));
+        for engine in &engines {
+            // A running compaction has read its inputs, and would undo their damage.
+            let tree = engine.tree().expect("only a tree has files");
+            tree.flush().expect("the engine flushes");
+            tree.settle().expect("the engine settles");
         }
+        loop {
+            let engine = &engines[self.rng.index(engines.len())];
+            let bits = engine.draw_bits(&mut self.rng);
+            let (Some(disk), Some(bit)) = (engine.disk(), self.rng.choose(&bits)) else { continue };
+            let damage = [FileDamage::FlippedBit, FileDamage::BadSector][self.rng.index(2)];
+            disk.damage(bit, damage);
+            if engine.unreadable_ranges().iter().any(|it| it.range.intersect(range) != it.range) {
+                disk.undo(bit, damage);
+                continue;
+            }
+            let lost = self.raw_keys_without_copy();
+            if !lost.is_empty() {
+                self.scrub_all();
+                return lost;
+            }
+        }
+    }
+
+    pub(super) fn raw_keys_without_copy(&self) -> RangeSet {
+        lost_everywhere(&Vec::from_iter(self.machines.iter().map(StoredCopy::of)), Cf::Default)
+    }
+
+    /// Checks that the plan of a recovery warns if its source has lost keys.
+    pub(super) fn check_planned_source(&mut self, source: &ReplicaState) {
+        let Some(copy) = self.store(source.peer.store).map(StoredCopy::of) else { return };
+        let is_hit = copy.lost.iter().any(|(_, it)| it.overlaps(&source.record.region.range));
+        if is_hit && !source.has_lost_keys {
+            self.invariants.fail(format!("a plan is silent on the lost keys of {:?}", source.peer));
+        }
+        self.count("plans with lost keys", is_hit.into());
+    }
+
+    fn scrub_all(&self) {
         for engine in self.machines.iter().map(|it| &it.dir.engine) {
             let tree = engine.tree().expect("only a tree has files");
             engine.inspect(|| tree.verify(&mut |_| ())).expect("reads the files");
@@ -190,7 +233,7 @@ impl SimCluster {
             return;
         }
         let copies = Vec::from_iter(self.machines.iter().map(StoredCopy::of));
-        let Some((cf, keys)) = without_copy(&copies) else { return };
+        let Some((cf, keys)) = self.without_copy(&copies) else { return };
         // A range deletion in a memtable hides the damage. After a crash the log repeats it.
         let reads_keys = |(machine, copy): (&Machine, &StoredCopy)| {
             let engine = &machine.dir.engine;
@@ -204,13 +247,17 @@ impl SimCluster {
             self.invariants.fail(format!("the last good copy of {keys:?} in {cf:?} is gone"));
         }
     }
+
+    /// Returns keys that have no good copy, other than those that are lost on purpose.
+    fn without_copy(&self, copies: &[StoredCopy]) -> Option<(Cf, KeyRange)> {
+        let victims = RangeSet::from_iter([self.all_victims()]);
+        Cf::OF_CLIENTS.into_iter().find_map(|cf| {
+            Some((cf, lost_everywhere(copies, cf).without(&victims).ranges().first()?.clone()))
+        })
+    }
 }
 
-fn without_copy(copies: &[StoredCopy]) -> Option<(Cf, KeyRange)> {
-    Cf::OF_CLIENTS.into_iter().find_map(|cf| {
-        let lost = copies.iter().fold(RangeSet::default(), |all, it| all.union(&it.lost_in(cf)));
-        let rest =
-            copies.iter().fold(lost, |rest, it| rest.without(&it.regions.without(&it.lost_in(cf))));
-        Some((cf, rest.ranges().first()?.clone()))
-    })
+fn lost_everywhere(copies: &[StoredCopy], cf: Cf) -> RangeSet {
+    let lost = copies.iter().fold(RangeSet::default(), |all, it| all.union(&it.lost_in(cf)));
+    copies.iter().fold(lost, |rest, it| rest.without(&it.regions.without(&it.lost_in(cf))))
 }
