@@ -24,7 +24,7 @@
 //! | [`PessimisticAction`] | own pessimistic lock | no lock | lock of another transaction |
 //! |---|---|---|---|
 //! | `PessimisticCheck` | replaced | lock lost, if written after `start_ts` | lock lost |
-//! | `Skip` | replaced | lock lost, if written after `for_update_ts` | fails with that lock |
+//! | `Skip` | replaced | conflict, if written after `for_update_ts` | fails with that lock |
 //! | `ConstraintCheck` | replaced | as an optimistic prewrite | fails with that lock |
 //!
 //! An own lock does not excuse a write that the client has not seen: one after `start_ts` under
@@ -341,6 +341,7 @@ impl<'a> PrewriteChecker<'a> {
         action: PessimisticAction,
     ) -> Result<KeyCheck, TxnError> {
         let Prewrite { start_ts, for_update_ts, .. } = *self.request;
+        let was_locked = action == PessimisticAction::PessimisticCheck;
         let newest = self.newest_record(&key)?;
         let has_newer_write = match (&newest, action) {
             (None, _) => false,
@@ -362,11 +363,17 @@ impl<'a> PrewriteChecker<'a> {
             OwnRecord::Nothing
                 if has_newer_write && !flaw::has(TxnFlaw::PrewriteIgnoresLostLock) =>
             {
-                return Ok(KeyCheck::Refuse(pessimistic_lock_lost(start_ts, mutation)));
+                // Clients retry a conflict, and take a lost lock for a fault.
+                let conflict =
+                    self.conflict(&mutation.key, newest.as_ref()).filter(|_| !was_locked);
+                let refusal = conflict.unwrap_or_else(|| pessimistic_lock_lost(start_ts, mutation));
+                return Ok(KeyCheck::Refuse(refusal));
             }
             OwnRecord::Nothing => {}
         }
-        if self.must_check_assertion(mutation, true) {
+        // TiKV reads no record of a key that was never locked. TiDB relies on that, to delete a row
+        // whose index entry is missing.
+        if self.must_check_assertion(mutation, was_locked) {
             self.check_assertion(mutation, &key, newest)?;
         }
         self.accepted.add(mutation, key, None);
