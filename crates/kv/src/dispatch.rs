@@ -49,13 +49,14 @@ macro_rules! direct {
 }
 
 direct!(read, std::convert::identity: Get, BatchGet, BufferBatchGet);
-direct!(write, FutureExt::boxed: Prewrite, Commit, Rollback, Heartbeat, Cleanup, CheckSecondaries);
+direct!(write, FutureExt::boxed: Prewrite, Commit, Heartbeat, Cleanup, CheckSecondaries);
 direct!(write, FutureExt::boxed: SerializablePrewrite, StampLocks);
 // The cheapest write, which would feel another allocation.
 direct!(write, std::convert::identity: RawBatchPut);
 direct!(write, FutureExt::boxed: RawBatchDelete, RawCompareAndSwap);
 direct!(delete_range, FutureExt::boxed: RawDeleteRange);
 direct!(commit_atomic, FutureExt::boxed: AtomicCommit);
+direct!(roll_back, FutureExt::boxed: Rollback);
 direct!(check_status, FutureExt::boxed: CheckStatus);
 
 impl Dispatch for (PessimisticLock, WaitPolicy) {

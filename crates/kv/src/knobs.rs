@@ -33,7 +33,7 @@ kiva_base::knobs! {
     TXN_STATUS_CACHE_MAX: usize = 1,
     ORPHANS_MAX: usize = 2,
     ORPHAN_KEYS_MAX: usize = 1,
-    EXPIRED_PRIMARIES_MAX: usize = 1,
+    ENDED_TXNS_MAX: usize = 1,
 
     // Change feeds.
     RECENT_COMMITS_AGE_MS: u64 = 500,

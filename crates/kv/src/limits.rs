@@ -187,8 +187,9 @@ pub(crate) const ORPHAN_KEYS_MAX: usize = 64;
 /// TTL of its primary lock only, so each check needs a request to the primary.
 pub(crate) const ORPHAN_RECHECK_MS: u64 = 2_000;
 
-/// Removed pessimistic primaries that a store remembers. Each is needed for about one round trip.
-pub(crate) const EXPIRED_PRIMARIES_MAX: usize = 256;
+/// Removed pessimistic primaries, and rollbacks, that a store remembers. Each is needed for about
+/// one round trip.
+pub(crate) const ENDED_TXNS_MAX: usize = 256;
 
 /// Longest wait of a status check for a missing primary lock. Clients write their locks in any
 /// order while expired locks are checked, and some clients fail if the primary is not found.

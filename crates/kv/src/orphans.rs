@@ -33,7 +33,7 @@ use kiva_txn::CheckStatus;
 use kiva_txn::lock::Lock;
 
 use crate::executor::Executor;
-use crate::knobs::{EXPIRED_PRIMARIES_MAX, ORPHAN_KEYS_MAX, ORPHANS_MAX};
+use crate::knobs::{ENDED_TXNS_MAX, ORPHAN_KEYS_MAX, ORPHANS_MAX};
 use crate::limits::{ORPHAN_AGE_MS, ORPHAN_RECHECK_MS};
 
 /// Transactions whose locks blocked a command or limit the safe timestamp.
@@ -42,6 +42,8 @@ pub struct Orphans {
     candidates: Mutex<OrphanCandidates>,
     /// Start timestamps and keys of removed pessimistic primaries, the oldest first.
     expired_primaries: Mutex<VecDeque<(Timestamp, Key)>>,
+    /// Start timestamps of transactions that their clients have rolled back, the oldest first.
+    rollbacks: Mutex<VecDeque<Timestamp>>,
 }
 
 /// Invariant: each transaction has at least one key.
@@ -99,11 +101,17 @@ impl Orphans {
     pub(crate) fn on_primary_expired(&self, check: &CheckStatus) {
         // A copy, which does not keep the request's buffer alive.
         let primary = Key(Bytes::copy_from_slice(check.primary.as_bytes()));
-        let mut expired = self.expired_primaries.lock().ignore_poison();
-        if EXPIRED_PRIMARIES_MAX.is_reached(expired.len()) {
-            expired.pop_front();
-        }
-        expired.push_back((check.lock_ts, primary));
+        remember(&self.expired_primaries, (check.lock_ts, primary));
+    }
+
+    /// Remembers that a transaction has been rolled back on some keys.
+    pub(crate) fn on_rollback(&self, start_ts: Timestamp) {
+        remember(&self.rollbacks, start_ts);
+    }
+
+    /// Returns true if a transaction was rolled back a moment ago.
+    pub(crate) fn is_rolled_back(&self, start_ts: Timestamp) -> bool {
+        self.rollbacks.lock().ignore_poison().contains(&start_ts)
     }
 
     /// Returns true if an earlier check has removed the primary that this one asks for.
@@ -208,4 +216,12 @@ impl Executor {
         self.concurrency_manager().orphans().put_back(due);
         Ok(orphans)
     }
+}
+
+fn remember<T>(recent: &Mutex<VecDeque<T>>, ended: T) {
+    let mut recent = recent.lock().ignore_poison();
+    if ENDED_TXNS_MAX.is_reached(recent.len()) {
+        recent.pop_front();
+    }
+    recent.push_back(ended);
 }

@@ -599,6 +599,17 @@ impl ReadCommand for FindLocks {
 }
 
 impl Executor {
+    /// Rolls back keys of a transaction.
+    pub async fn roll_back(
+        &self,
+        ctx: &CommandContext,
+        command: Rollback,
+    ) -> Result<KeyResult<()>, Error> {
+        let start_ts = command.start_ts;
+        let reply = self.write(ctx, command).await?;
+        Ok(reply.inspect(|()| self.concurrency_manager().orphans().on_rollback(start_ts)))
+    }
+
     /// Checks the status of a transaction.
     pub async fn check_status(
         &self,
@@ -640,6 +651,11 @@ impl Executor {
                 return Ok(Ok(TxnStatus::RolledBack {
                     action: StatusAction::LockNotExistDoNothing,
                 }));
+            }
+            // Its record has been collapsed. TiKV's Go client would ask until the TTL has passed.
+            if is_missing && orphans.is_rolled_back(command.lock_ts) {
+                let for_good = CheckStatus { rollback_if_not_exist: true, ..command.clone() };
+                return Box::pin(self.write(ctx, for_good)).await;
             }
             if !is_missing || self.clock().now() >= until {
                 return Ok(status);

@@ -5,10 +5,8 @@
 //! back, and a key without lock or record gets a rollback record that rejects a late prewrite.
 //!
 //! Until its other locks expire, a transaction without lock or record is "not found", because its
-//! prewrite may still come. Below a newer rollback record it is rolled back at once: that record
-//! may have collapsed its own, and TiKV's Go client would ask until the TTL has passed. The record
-//! refuses its prewrite anyway, unless that skips the conflict check on an unlocked primary. Such a
-//! rare transaction is aborted as by an early expiry.
+//! prewrite may still come. A newer rollback record may have collapsed its own, but proves nothing:
+//! a pessimistic transaction can still write an unlocked primary below it.
 //!
 //! A live lock may be *pushed*: if its `min_commit_ts` is in use, it is raised above the caller's
 //! timestamp, and the caller may read below the lock without waiting.
@@ -24,9 +22,7 @@ use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::{Requirements, StoredTs};
-use crate::rollback::{
-    Protection, RollbackBounds, has_newer_rollback, roll_back_lock, roll_back_missing,
-};
+use crate::rollback::{Protection, RollbackBounds, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
 impl Requirements for CheckStatus {
@@ -149,16 +145,10 @@ fn check_missing(
     key: &EncodedKey,
     other_lock: Option<Lock>,
 ) -> Result<KeyResult<TxnStatus>, TxnError> {
-    let is_doomed = || -> Result<bool, TxnError> {
-        // A pessimistic lock ignores newer records, and a collected record may have been a commit.
-        let can_tell =
-            !request.resolving_pessimistic_lock && request.lock_ts > writer.gc_watermark();
-        Ok(can_tell && has_newer_rollback(reader, key, request.lock_ts)?)
-    };
     let action = match reader.own_record(key, request.lock_ts)? {
         OwnRecord::Committed { commit_ts } => return Ok(Ok(TxnStatus::Committed { commit_ts })),
         OwnRecord::RolledBack => StatusAction::None,
-        OwnRecord::Nothing if !request.rollback_if_not_exist && !is_doomed()? => {
+        OwnRecord::Nothing if !request.rollback_if_not_exist => {
             return Ok(Err(KeyError::TxnNotFound {
                 start_ts: request.lock_ts,
                 primary: request.primary.clone(),

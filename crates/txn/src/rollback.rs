@@ -214,25 +214,6 @@ pub(crate) fn make_room_for_commit(
     Ok(!is_displaced)
 }
 
-/// Returns true if the key has a rollback record that could have collapsed that of a transaction.
-pub(crate) fn has_newer_rollback(
-    reader: &MvccReader<'_>,
-    key: &EncodedKey,
-    start_ts: Timestamp,
-) -> Result<bool, TxnError> {
-    let mut records = reader.records(key, Timestamp::MAX);
-    while let Some((ts, write)) = records.next()?.filter(|(ts, _)| *ts > start_ts) {
-        let rolled_back = match write.kind {
-            WriteKind::Rollback => Some(write.start_ts),
-            _ => write.has_overlapped_rollback.then_some(ts),
-        };
-        if rolled_back.is_some_and(|it| it > start_ts && !is_out_of_reach(it, start_ts)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Returns true if the key has a rollback record of a transaction. Unlike
 /// [`MvccReader::own_record`], it does not read all newer records. So it may miss one that was
 /// written below the GC safe point, where no outcome can be settled.

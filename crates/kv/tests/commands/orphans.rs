@@ -41,7 +41,7 @@ fn lock_secondary(store: &Store, key: &'static str) {
 
 fn roll_back(store: &Store, key: &'static str, start_ts: Timestamp) {
     let command = Rollback { keys: vec![key.into()], start_ts };
-    let reply = store.write(command);
+    let reply = block_on(store.executor.roll_back(&store.ctx, command));
     reply.expect("the store works").expect("it is not committed");
 }
 
@@ -168,6 +168,20 @@ fn check_impatiently(store: &Store, command: CheckStatus) -> KeyResult<TxnStatus
 fn a_status_check_reports_a_primary_that_never_appears() {
     let status = check_impatiently(&Store::new(), status_check());
     assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
+}
+
+#[test]
+fn a_newer_rollback_neither_aborts_a_transaction_nor_hides_its_own() {
+    let store = Store::new();
+    roll_back(&store, "primary", Timestamp(START.0 + 1));
+    let status = check_impatiently(&store, status_check());
+    assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
+
+    let store = Store::new();
+    roll_back(&store, "primary", START);
+    roll_back(&store, "primary", Timestamp(START.0 + 1));
+    let status = check_impatiently(&store, status_check());
+    assert!(matches!(status, Ok(TxnStatus::RolledBack { .. })), "{status:?}");
 }
 
 /// Locks a primary, and returns the check of a client that meets one of its locks too late.

@@ -158,8 +158,9 @@ struct ModelKey {
     lock: Option<ModelLock>,
     /// Committed writes by commit timestamp.
     commits: BTreeMap<Timestamp, (Timestamp, LockKind, Option<Bytes>)>,
-    /// Start timestamps of rolled back transactions.
-    rollbacks: BTreeSet<Timestamp>,
+    /// Rolled back transactions by start timestamp. True for a protected rollback, whose record
+    /// must stay; false if the transaction merely cannot lock the key again.
+    rollbacks: BTreeMap<Timestamp, bool>,
 }
 
 #[derive(Debug, Clone)]
@@ -195,7 +196,7 @@ impl ModelKey {
 
     fn newest(&self) -> Option<Timestamp> {
         let commit = self.commits.last_key_value().map(|(&ts, _)| ts);
-        commit.max(self.rollbacks.last().copied())
+        commit.max(self.rollbacks.last_key_value().map(|(&ts, _)| ts))
     }
 
     fn read(&self, ts: Timestamp) -> Option<Bytes> {
@@ -231,14 +232,23 @@ impl ModelKey {
         StepResult::Ok
     }
 
-    fn roll_back(&mut self, txn: Timestamp) -> StepResult {
+    fn roll_back(&mut self, key: &Key, txn: Timestamp, protects_missing: bool) -> StepResult {
         if self.is_locked_by(txn) {
-            self.lock = None;
-        } else if let Some(commit_ts) = self.own_commit(txn) {
+            let lock = self.lock.take().expect("it is locked");
+            self.add_rollback(txn, lock.primary == *key);
+            return StepResult::Ok;
+        }
+        if let Some(commit_ts) = self.own_commit(txn) {
             return StepResult::Committed(commit_ts);
         }
-        self.rollbacks.insert(txn);
+        if !self.rollbacks.contains_key(&txn) {
+            self.add_rollback(txn, protects_missing);
+        }
         StepResult::Ok
+    }
+
+    fn add_rollback(&mut self, txn: Timestamp, protects: bool) {
+        *self.rollbacks.entry(txn).or_default() |= protects;
     }
 }
 
@@ -291,7 +301,7 @@ fn model_prewrite(model: &mut Model, request: &Prewrite, max_ts: Timestamp) -> S
         if key.is_locked_by(txn) {
             continue;
         }
-        let is_rolled_back = key.rollbacks.contains(&txn);
+        let is_rolled_back = key.rollbacks.contains_key(&txn);
         let newest = key.newest().filter(|&ts| ts > txn || is_rolled_back);
         if (key.lock.is_some() || newest.is_some())
             && let Some(commit_ts) = key.own_commit(txn)
@@ -375,7 +385,9 @@ fn model_check_secondaries(model: &mut Model, txn: Timestamp, keys: &[usize]) ->
         if let Some(commit_ts) = model.own_commit(txn) {
             return StepResult::Committed(commit_ts);
         }
-        model.rollbacks.insert(txn);
+        if !model.rollbacks.contains_key(&txn) {
+            model.add_rollback(txn, true);
+        }
         return StepResult::RolledBack;
     }
     StepResult::Alive
@@ -392,7 +404,7 @@ fn model_check_status(key: &mut ModelKey, request: &CheckStatus) -> StepResult {
         }
         if request.current_ts == EXPIRED {
             key.lock = None;
-            key.rollbacks.insert(txn);
+            key.add_rollback(txn, true);
             return StepResult::RolledBack;
         }
         let min = lock.min_commit_ts;
@@ -405,11 +417,15 @@ fn model_check_status(key: &mut ModelKey, request: &CheckStatus) -> StepResult {
     if let Some(commit_ts) = key.own_commit(txn) {
         return StepResult::Committed(commit_ts);
     }
-    if !request.rollback_if_not_exist && key.rollbacks.range(txn..).next().is_none() {
-        return StepResult::Refused("not found");
+    match key.rollbacks.get(&txn) {
+        Some(true) => StepResult::RolledBack,
+        Some(false) => StepResult::Refused("not found or rolled back"),
+        None if request.rollback_if_not_exist => {
+            key.add_rollback(txn, true);
+            StepResult::RolledBack
+        }
+        None => StepResult::Refused("not found"),
     }
-    key.rollbacks.insert(txn);
-    StepResult::RolledBack
 }
 
 // --- the rules, in terms of the model -----------------------------------------------------------
@@ -433,6 +449,16 @@ fn error_name(error: &KeyError) -> &'static str {
 
 fn result_of<T>(reply: Result<T, KeyError>, ok: impl FnOnce(T) -> StepResult) -> StepResult {
     reply.map_or_else(|error| StepResult::Refused(error_name(&error)), ok)
+}
+
+fn agree(model: &StepResult, rules: &StepResult) -> bool {
+    match (model, rules) {
+        (
+            StepResult::Refused("not found or rolled back"),
+            StepResult::Refused("not found") | StepResult::RolledBack,
+        ) => true,
+        _ => model == rules,
+    }
 }
 
 /// Engine and model side by side.
@@ -570,8 +596,8 @@ impl World {
             }
             Step::Rollback { txn, keys } => {
                 let keys = keys.iter().copied().map(key);
-                committed(all_or_none(&mut self.model, keys, |_, model| {
-                    model.roll_back(start_ts(*txn))
+                committed(all_or_none(&mut self.model, keys, |key, model| {
+                    model.roll_back(key, start_ts(*txn), false)
                 }))
             }
             Step::CheckStatus { key: position, .. } => {
@@ -584,7 +610,7 @@ impl World {
                 if model.is_locked_by(start_ts(*txn)) && (*now == ALIVE || is_async) {
                     return StepResult::Refused("locked");
                 }
-                match model.roll_back(start_ts(*txn)) {
+                match model.roll_back(&key(*position), start_ts(*txn), true) {
                     StepResult::Ok => StepResult::RolledBack,
                     result => result,
                 }
@@ -619,7 +645,7 @@ impl World {
                 let least = follower.map_or(Timestamp::ZERO, |lock| lock.min_commit_ts);
                 model.commit(start_ts(txn), commit_ts(txn, equals_start_ts).max(least))
             } else {
-                model.roll_back(start_ts(txn))
+                model.roll_back(key, start_ts(txn), false)
             }
         });
         match result {
@@ -631,7 +657,7 @@ impl World {
     fn step(&mut self, step: &Step) -> StepResult {
         let (batch, result, latched) = self.run_rules(&*self.engine.snapshot(), step);
         let expected = self.run_model(step);
-        assert!(expected == result, "the model says {expected:?}, the rules {result:?}");
+        assert!(agree(&expected, &result), "the model says {expected:?}, the rules {result:?}");
         if matches!(result, StepResult::Refused(_)) {
             assert!(batch.is_empty(), "a refusal writes nothing");
         }
