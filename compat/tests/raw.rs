@@ -259,8 +259,10 @@ async fn oversized_requests_are_refused_and_the_limit_named(cluster: &Cluster) {
     let client = cluster.raw().await;
     let error = client.put(vec![b'k'; 9 << 10], value(1)).await.unwrap_err();
     assert!(error.to_string().contains("8192"), "{error}");
-    let error = client.put(key(1), vec![0; 7 << 20]).await.unwrap_err();
-    assert!(error.to_string().contains("6291456"), "{error}");
+    let error = client.scan(vec![b'k'; 9 << 10].., 1).await.unwrap_err();
+    assert!(error.to_string().contains("8192"), "{error}");
+    let error = client.put(key(1), vec![0; 8 << 20]).await.unwrap_err();
+    assert!(error.to_string().contains("8355840"), "{error}");
     // The connection survives the refusals.
     client.put(key(1), value(1)).await.unwrap();
 
@@ -275,9 +277,9 @@ async fn oversized_requests_are_refused_and_the_limit_named(cluster: &Cluster) {
     // Values just within the limit are served to a client that accepts replies of that size.
     let config = cluster.config().with_grpc_max_decoding_message_size(16 << 20);
     let client = RawClient::new_with_config(cluster.schedulers(), config).await.unwrap();
-    let large = vec![7; 6 << 20];
+    let large = vec![7; 8_160 << 10];
     client.put(key(2), large.clone()).await.unwrap();
-    assert!(client.get(key(2)).await.unwrap() == Some(large), "six mebibytes differ");
+    assert!(client.get(key(2)).await.unwrap() == Some(large), "the largest value differs");
     let found = client.get(key(3)).await.unwrap();
     assert!(found == Some(incompressible(5 << 20)), "five mebibytes differ");
 }

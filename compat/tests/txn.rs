@@ -68,7 +68,7 @@ async fn a_large_transaction_commits_on_a_slow_disk() {
     let client = cluster.txn().await;
     // The client derives the TTL from the size. Without this value it is 3 s, but the first
     // heartbeat comes after 10 s, and the stores would roll back a commit that is slow.
-    let large = (key(2 * KEYS), vec![7; 6 << 20]);
+    let large = (key(2 * KEYS), vec![7; 8_160 << 10]);
     commit(&client, pairs(0..2 * KEYS).into_iter().chain([large])).await;
     assert_eq!(latest(&client, key(KEYS)).await, Some(value(KEYS)));
 }

@@ -37,9 +37,9 @@ use kiva_console::exit::CliError;
 
 use self::text::Charset;
 
-/// Maximum size of a line or record in bytes. A value may have 6 MiB, and JSON escapes some
+/// Maximum size of a line or record in bytes. A value may have 8 MiB, and JSON escapes some
 /// characters with six bytes. The limit protects the memory from a file without line endings.
-const RECORD_SIZE_MAX: usize = 40 * 1024 * 1024;
+const RECORD_SIZE_MAX: usize = 50 * 1024 * 1024;
 
 /// Default name of the TTL column or member.
 pub(super) const TTL: &str = "ttl_seconds";

@@ -12,8 +12,9 @@ pub use kiva_api::admission::{
 /// entry of a split has three of them.
 pub const KEY_SIZE_MAX: usize = 8 * 1024;
 
-/// Largest value in bytes. It must fit into one log entry and into one response.
-pub const VALUE_SIZE_MAX: usize = 6 * 1024 * 1024;
+/// Largest value in bytes. As in TiKV, it must fit into one log entry, which also has its key and
+/// that of its primary.
+pub const VALUE_SIZE_MAX: usize = ENTRY_SIZE_MAX - 4 * KEY_SIZE_MAX;
 
 /// Largest response in bytes. With its headers it fits into the 64 MiB messages that the Kiva
 /// client accepts.
@@ -272,10 +273,8 @@ const _: () = assert!(2 * DELETE_RANGE_BYTES_MAX < ENTRY_SIZE_MAX);
 const _: () = assert!(RESPONSE_SPLIT_KEYS_MAX <= kiva_raftstore::limits::SPLIT_REGIONS_MAX);
 const _: () = assert!(IMPORT_ENTRY_BYTES < ENTRY_SIZE_MAX);
 // A pair is stored with its key twice, and with less than 100 other bytes.
-const _: () =
-    assert!(3 * IMPORT_CHUNK_BYTES + 100 * IMPORT_CHUNK_PAIRS + VALUE_SIZE_MAX < ENTRY_SIZE_MAX);
+const _: () = assert!(4 * IMPORT_CHUNK_BYTES + 100 * IMPORT_CHUNK_PAIRS < ENTRY_SIZE_MAX);
 const _: () = assert!(MEMORY_LOCK_BYTES_MAX < ENTRY_SIZE_MAX / 2);
-const _: () = assert!(VALUE_SIZE_MAX + 2 * KEY_SIZE_MAX < ENTRY_SIZE_MAX);
 // The memcomparable encoding turns eight bytes into nine, and a timestamp adds eight.
 const _: () = assert!(KEY_SIZE_MAX / 8 * 9 + 17 < kiva_engine::limits::KEY_SIZE_MAX);
 const _: () = assert!(VALUE_SIZE_MAX < kiva_engine::limits::VALUE_SIZE_MAX);

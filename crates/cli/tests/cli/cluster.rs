@@ -188,7 +188,7 @@ async fn a_too_large_value_is_refused_without_closing_the_connection() {
     replicated(&server, 3);
     let client = Client::connect([&server.address], Options::default()).await.expect("ready");
     let raw = client.raw();
-    let large = vec![7; 6 * 1024 * 1024];
+    let large = vec![7; 8_160 * 1024];
     raw.put("large", large.clone()).await.expect("as large as an entry may be");
     let refused = raw.put("larger", vec![7; 12 * 1024 * 1024]).await;
     let is_named = matches!(&refused, Err(RawError::Refused(why)) if why.contains("limit"));

@@ -181,7 +181,7 @@ async fn bad_input_gets_an_error_that_says_what_to_do() {
         api.refused("get", json!({"start_ts": future, "keys": ["a"]}), "invalid", "").await;
         let early = json!({"start_ts": future, "mutations": [put("a", "1")]});
         api.refused("commit", early, "invalid", "").await;
-        let large = json!({"mutations": [put("a", &"v".repeat(7 << 20))]});
+        let large = json!({"mutations": [put("a", &"v".repeat(8 << 20))]});
         api.refused("commit", large, "too_large", "a value of").await;
     }
 }

@@ -149,7 +149,7 @@ fn import_is_the_inverse_of_export() {
 #[test]
 fn a_value_of_maximum_length_survives_json_escapes() {
     let layout = layout(RowFormat::Jsonl);
-    let value = vec![1; 6 * 1024 * 1024];
+    let value = vec![1; 8_160 * 1024];
     let written = write(&layout, [(&b"k"[..], &value[..], 0)]);
     assert!(written.len() > 6 * value.len());
     assert!(read(&layout, &written).expect("exported by this test")[0].value == value);

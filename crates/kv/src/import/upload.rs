@@ -71,6 +71,11 @@ impl Upload {
             self.executor.concurrency_manager().future_ts().check_past(commit_ts).await?;
         }
         for (key, value) in pairs {
+            // A value that may fill a log entry gets a chunk of its own.
+            let is_large = value.as_ref().is_some_and(|it| IMPORT_CHUNK_BYTES.is_reached(it.len()));
+            if is_large && !self.buffer.is_empty() {
+                self.flush().await?;
+            }
             self.push(key, value)?;
             if IMPORT_CHUNK_PAIRS.is_reached(self.buffer.len())
                 || IMPORT_CHUNK_BYTES.is_reached(self.buffer.size())

@@ -352,7 +352,7 @@ fn values_above_a_limit_are_refused_with_the_limit() {
 
     let long = "v".repeat(VALUE_SIZE_MAX + 1);
     let error = store.put_in(Cf::Default, "k", &long, 0).expect_err("too long");
-    assert_eq!(error.to_string(), "a value of 6291457 bytes is above the limit of 6291456 bytes");
+    assert_eq!(error.to_string(), "a value of 8355841 bytes is above the limit of 8355840 bytes");
     store.put("k", &long[1..]);
     assert_eq!(store.get("k").map(|value| value.len()), Some(VALUE_SIZE_MAX));
 

@@ -283,7 +283,7 @@ fn a_value_above_the_limit_is_refused_before_anything_is_locked() {
     let value = "v".repeat(kiva_kv::limits::VALUE_SIZE_MAX + 1);
     let command = prewrite(&[("a", "v"), ("b", &value)], 10);
     let error = store.write(command).expect_err("too long");
-    assert!(error.to_string().contains("limit of 6291456 bytes"), "{error}");
+    assert!(error.to_string().contains("limit of 8355840 bytes"), "{error}");
     assert_eq!(scan(&store, Order::Forward, 10, 20), "");
 }
 

@@ -20,7 +20,7 @@ async fn all_keys_are_restored_into_a_cluster_of_another_size_with_an_earlier_cl
     let ahead = Timestamp::new(now.physical_ms() + 3_600_000, 0);
     source.client.scheduler().advance_timestamp(ahead).await.expect("less than a day");
     source.ctl("region split n user:1042").done();
-    commit(&source.client, "large", vec![7; 6 * 1024 * 1024]).await;
+    commit(&source.client, "large", vec![7; 8_160 * 1024]).await;
     for key in [&b"\0"[..], b"user:104", b"user:1042", &[0xFF; 9]] {
         commit(&source.client, key, key).await;
         for cf in ["default", "lock", "write"] {

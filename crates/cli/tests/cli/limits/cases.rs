@@ -41,8 +41,8 @@ pub(super) use cases;
 cases! {
     "key: 8 KiB", "one byte more", Plain, "8193",
         |client| put(client, 8 * KIB + 1, 1).await;
-    "value: 6 MiB", "one byte more", Plain, "6291457",
-        |client| put(client, 1, 6 * MIB + 1).await;
+    "value: 8,160 KiB", "one byte more", Plain, "8355841",
+        |client| put(client, 1, 8_160 * KIB + 1).await;
     "request: 16 MiB", "one byte more", Plain, "16777217",
         |client| {
             let request = framed(&field(2, vec![0; 16 * MIB - 4]));

@@ -41,8 +41,8 @@ const UNKNOWN: u32 = 99;
 cases! {
     "key: 8 KiB", "a key of that size", Plain, SERVED,
         |client| put(client, 8 * KIB, 1).await;
-    "value: 6 MiB", "a value of that size", Plain, SERVED,
-        |client| put(client, 1, 6 * MIB).await;
+    "value: 8,160 KiB", "a value of that size", Plain, SERVED,
+        |client| put(client, 1, 8_160 * KIB).await;
     "request: 16 MiB", "batch get of 2,040 keys of 8 KiB", Plain, SERVED,
         |client| {
             let get = batch_get(client, 2_040, 8 * KIB);

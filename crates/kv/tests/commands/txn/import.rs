@@ -97,6 +97,17 @@ fn an_upload_is_visible_once_it_is_ingested() {
 }
 
 #[test]
+fn the_largest_value_is_imported_between_other_pairs() {
+    let store = Store::new();
+    let largest = "v".repeat(kiva_kv::limits::VALUE_SIZE_MAX);
+    let key = &*"m".repeat(7_279).leak();
+    let pairs = numbered("a", 4_000).chain([put(key, &largest)]).chain(numbered("z", 10));
+    import(&store, 10, pairs);
+    assert!(get(&store, key, 10) == Ok(Some(largest.into())));
+    assert_eq!(get(&store, "z00009", 10), Ok(Some("v".into())));
+}
+
+#[test]
 fn an_upload_for_another_range_or_epoch_writes_nothing() {
     let end = Key::from("n08000").encode().0;
     let store = Store::with(ApiVersion::V1, KeyRange::new("", end).unwrap());
@@ -125,7 +136,7 @@ fn an_invalid_upload_is_refused() {
     assert!(refusal(10, vec![put("a", ""), put("a", "")]).contains("ascending"));
     assert!(refusal(0, vec![put("a", "")]).contains("timestamp"));
     assert!(refusal(10, vec![put(&"k".repeat(7_300), "")]).contains("a key of"));
-    assert!(refusal(10, vec![put("a", &"v".repeat(7 << 20))]).contains("a value of"));
+    assert!(refusal(10, vec![put("a", &"v".repeat(8 << 20))]).contains("a value of"));
 
     let mut upload = begin(&importer).unwrap();
     block_on(upload.append(Timestamp(10), [put("b", "")])).unwrap();
