@@ -67,6 +67,14 @@ func raw(address string) {
 		Must(err)
 		Equal(found, keys("raw/d"))
 	})
+	Check("raw: a refused read is an error, and not missing data", func() {
+		long := bytes.Repeat([]byte("r"), 8_300)
+		_, batchErr := client.BatchGet(ctx, [][]byte{[]byte("raw/d"), long})
+		_, _, scanErr := client.Scan(ctx, long, nil, 10)
+		for _, err := range []error{batchErr, scanErr} {
+			Expect(err != nil && strings.Contains(err.Error(), "8192"), "the error is %v", err)
+		}
+	})
 	Check("raw: compare and swap", func() {
 		client := OK(rawkv.NewClient(ctx, []string{address}, security))
 		defer client.Close()

@@ -92,6 +92,14 @@ final class Client {
             client.deleteRange(bytes("raw/b"), bytes("raw/d"));
             equal(texts(client.scanPrefix(bytes("raw/"))), List.of("raw/d=4"));
         });
+        check("raw: a refused read is an error, and not missing data", () -> {
+            try {
+                client.batchGet(keys("r".repeat(8_300)));
+            } catch (RuntimeException expected) {
+                return;
+            }
+            throw new AssertionError("the key is reported as absent");
+        });
         check("raw: compare and swap", () -> {
             client.delete(key);
             equal(client.putIfAbsent(key, bytes("1")), Optional.empty());

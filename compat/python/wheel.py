@@ -124,6 +124,10 @@ def check_raw_scans():
     assert list(client.scan_keys(key(10), key(20), 3)) == [key(10), key(11), key(12)]
 
 
+def check_raw_refused_scan():
+    assert "8192" in refused(lambda: raw_client().scan(b"r" * 8300, b"\xff", 10))
+
+
 def check_raw_delete_range():
     client = raw_client()
     client.batch_put(pairs(0, 100))

@@ -284,21 +284,15 @@ impl Executor {
         kind: CommandKind,
     ) -> impl FnOnce(Error) -> Error + use<'_> {
         let region = ctx.region;
-        // Python's official client takes a region error in a raw scan for no keys.
-        let retries = kind != CommandKind::RawScan || ctx.client.retries_when_busy;
         move |error| {
             self.shared.slow_log.metrics.count_error(kind, &error);
             let reason = match error.of_engine() {
-                Some(cause) if cause.is_read_failure() && retries => {
-                    "the disk of this store fails to read"
-                }
+                Some(cause) if cause.is_read_failure() => "the disk of this store fails to read",
                 Some(cause)
                     if cause.is_damage() && self.cluster_version().allows(Feature::TableStats) =>
                 {
                     if RegionId::new(region).is_some_and(|id| !self.router().is_repairable(id)) {
                         return Failure::Lost { region, cause: cause.to_string() }.into();
-                    } else if !retries {
-                        return error;
                     }
                     "this replica has a damaged file, and is being repaired"
                 }

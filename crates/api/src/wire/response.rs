@@ -14,6 +14,9 @@ pub trait StoreResponse: Default {
     /// Mode of the clients that read the response, which determines the form of region boundaries.
     const MODE: KeyMode = KeyMode::Txn;
 
+    /// True if TiKV's clients ignore the field of a refusal, and report missing data.
+    const HIDES_REFUSAL: bool = false;
+
     /// Sets the reason why this region has not executed the request.
     fn set_region_error(&mut self, error: errorpb::Error);
 
@@ -77,9 +80,10 @@ macro_rules! region_error {
 }
 
 macro_rules! responses {
-    ($mode:ident: $($response:ident: $field:ident = $convert:expr;)*) => {
+    ($mode:ident: $($response:ident: $field:ident = $convert:expr $(, $flag:ident)?;)*) => {
         $(impl StoreResponse for kvrpcpb::$response {
             const MODE: KeyMode = KeyMode::$mode;
+            $(const $flag: bool = true;)?
 
             region_error!();
 
@@ -101,10 +105,10 @@ responses! {
     RawDeleteRangeResponse: error = text;
     RawCasResponse: error = text;
     RawCoprocessorResponse: error = text;
-    RawChecksumResponse: error = text;
-    RawBatchGetResponse: pairs = pair;
-    RawScanResponse: kvs = pair;
-    RawBatchScanResponse: kvs = pair;
+    RawChecksumResponse: error = text, HIDES_REFUSAL;
+    RawBatchGetResponse: pairs = pair, HIDES_REFUSAL;
+    RawScanResponse: kvs = pair, HIDES_REFUSAL;
+    RawBatchScanResponse: kvs = pair, HIDES_REFUSAL;
 }
 
 responses! {

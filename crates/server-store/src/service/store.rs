@@ -215,17 +215,17 @@ macro_rules! unary {
                 if let Err(status) = self.methods.check_cluster(&request.get_ref().context) {
                     return Box::pin(ready(Err(status)));
                 }
-                let caller = request.extensions().get();
-                if let Err(reason) = permissions::check(caller, request.get_ref()) {
-                    return Box::pin(ready(Ok(Response::new(errors::refusal(reason)))));
-                }
                 let methods = self.methods_for(request.metadata().as_ref());
                 let client = methods.client(&request.get_ref().context);
-                if let Err(refusal) = value_limit::check(client, request.get_ref()) {
-                    return Box::pin(ready(to_response(Err(refusal.into())).map(Response::new)));
+                let caller = request.extensions().get();
+                let checked = permissions::check(caller, request.get_ref()).and_then(|()| {
+                    value_limit::check(client, request.get_ref()).map_err(|it| it.to_string())
+                });
+                if let Err(reason) = checked {
+                    return Box::pin(ready(errors::refusal(client, reason).map(Response::new)));
                 }
                 let answered = methods.$method(request.into_inner());
-                Box::pin(answered.map(|result| to_response(result).map(Response::new)))
+                Box::pin(answered.map(move |result| to_response(client, result).map(Response::new)))
             })*
 
             async fn get_store_safe_ts(

@@ -11,7 +11,7 @@ use kiva_proto::{coprocessor, kvrpcpb};
 use kiva_server_rpc::delegate_methods;
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::store::StoreService;
 
@@ -65,7 +65,14 @@ impl TinyKv for TinyKvStore {
     }
 
     async fn raw_scan(&self, request: Request<RawScanRequest>) -> Served<RawScanResponse> {
-        Ok(self.0.raw_scan(request.map(scan_request)).await?.map(scan_response))
+        match self.0.raw_scan(request.map(scan_request)).await {
+            // This protocol has a field for a refusal.
+            Err(refusal) if refusal.code() == Code::InvalidArgument => {
+                let error = refusal.message().to_owned();
+                Ok(Response::new(RawScanResponse { error, ..Default::default() }))
+            }
+            answer => Ok(answer?.map(scan_response)),
+        }
     }
 }
 
@@ -133,7 +140,6 @@ fn scan_request(request: RawScanRequest) -> kvrpcpb::RawScanRequest {
 
 /// Converts raw pairs. TiKV's response has a refusal in a pair, TinyKV's in a field of its own.
 fn scan_response(response: kvrpcpb::RawScanResponse) -> RawScanResponse {
-    let kvrpcpb::RawScanResponse { region_error, mut kvs } = response;
-    let refusal = kvs.pop_if(|pair| pair.error.is_some()).and_then(|pair| pair.error);
-    RawScanResponse { region_error, error: refusal.unwrap_or_default().abort, kvs }
+    let kvrpcpb::RawScanResponse { region_error, kvs } = response;
+    RawScanResponse { region_error, error: String::new(), kvs }
 }

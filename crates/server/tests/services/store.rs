@@ -47,16 +47,15 @@ async fn errors_are_in_the_fields_that_clients_check() {
     let response = store.raw_get(get(&context, &long)).await.unwrap().into_inner();
     assert!(response.error.contains("limit of 8192 bytes"), "{}", response.error);
 
-    // This response has no error field: a single pair contains the error.
+    // This response has no error field, and clients overlook the error of a pair.
     let request = RawScanRequest {
         context: Some(context.clone()),
         limit: 1,
         cf: "nonsense".into(),
         ..Default::default()
     };
-    let response = store.raw_scan(request).await.unwrap().into_inner();
-    let error = response.kvs[0].error.as_ref().expect("a pair with an error");
-    assert!(error.abort.contains("nonsense"), "{error:?}");
+    let error = store.raw_scan(request).await.expect_err("a status");
+    assert!(error.message().contains("nonsense"), "{error:?}");
 
     // The refusal of a whole transactional read is in two fields.
     let request = BatchGetRequest {

@@ -51,6 +51,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::client::ClientKind;
 use super::errors::{refusal, response_from_status, to_response};
 use super::frames::{
     CommandFrame, CommandMemory, ReadCommands, Reservation, carries_values, frames,
@@ -442,12 +443,15 @@ macro_rules! commands {
                         let refusal = response_from_status(status);
                         return Box::pin(ready((id, Some(Reply::$command(refusal)))));
                     }
+                    let client = methods.client(&request.context);
                     if let Err(reason) = permissions::check(caller, &request) {
-                        return Box::pin(ready((id, Some(Reply::$command(refusal(reason))))));
+                        let refusal = refusal(client, reason).unwrap_or_else(response_from_status);
+                        return Box::pin(ready((id, Some(Reply::$command(refusal)))));
                     }
                     let answered = methods.clone().$method(request);
                     Box::pin(answered.map(move |result| {
-                        let response = to_response(result).unwrap_or_else(response_from_status);
+                        let response =
+                            to_response(client, result).unwrap_or_else(response_from_status);
                         (id, Some(Reply::$command(response)))
                     }))
                 })?)*
@@ -471,7 +475,7 @@ macro_rules! commands {
             match reply {
                 $($(Reply::$command(_) => {
                     let response = if is_read {
-                        to_response(Err(error.into()))
+                        to_response(ClientKind::Unknown, Err(error.into()))
                     } else {
                         Err(response::dropped_response(&error))
                     };
@@ -485,7 +489,8 @@ macro_rules! commands {
         fn refuse(command: &Command, error: Error) -> Option<Reply> {
             match command {
                 $($(Command::$command(_) => {
-                    to_response(Err(error)).ok().map(Reply::$command)
+                    // The context was skipped too. This form is an error for every client.
+                    to_response(ClientKind::Go, Err(error)).ok().map(Reply::$command)
                 })?)*
                 _ => None,
             }

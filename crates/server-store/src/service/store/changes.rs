@@ -11,6 +11,7 @@ use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_txn::Isolation;
 use tonic::{Request, Response, Status};
 
+use super::client::ClientKind;
 use super::errors::{refusal, to_response, to_status};
 use super::{StoreService, permissions};
 
@@ -30,7 +31,7 @@ impl Changes for StoreService {
         request: Request<ScanChangesRequest>,
     ) -> Result<Response<ScanChangesResponse>, Status> {
         if let Err(reason) = permissions::check(request.extensions().get(), request.get_ref()) {
-            return Ok(Response::new(refusal(reason)));
+            return refusal(ClientKind::Kiva, reason).map(Response::new);
         }
         let request = request.into_inner();
         self.methods.check_cluster(&request.context)?;
@@ -38,7 +39,7 @@ impl Changes for StoreService {
         // Under any other level a page would not be final.
         target.rules.isolation = Isolation::Snapshot;
         let reply = self.methods.executor.scan_changes(&target, ScanChanges::decode(request)).await;
-        to_response(reply.map(ScanChangesResponse::from_reply)).map(Response::new)
+        to_response(ClientKind::Kiva, reply.map(ScanChangesResponse::from_reply)).map(Response::new)
     }
 
     async fn find_quiet_ranges(
