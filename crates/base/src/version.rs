@@ -99,6 +99,8 @@ pub enum Feature {
     EntryRepair,
     /// Messages by which stores and members probe their idle links.
     LinkProbes,
+    /// Record of the scheduler that says whether TiKV's clients have used transactions.
+    ExactBoundaries,
 }
 
 impl Feature {
@@ -129,6 +131,7 @@ impl Feature {
         Self::ReservationWaits,
         Self::EntryRepair,
         Self::LinkProbes,
+        Self::ExactBoundaries,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -168,6 +171,7 @@ impl Feature {
             Self::ReservationWaits => (6, "reservation-waits"),
             Self::EntryRepair => (7, "entry-repair"),
             Self::LinkProbes => (7, "link-probes"),
+            Self::ExactBoundaries => (7, "exact-boundaries"),
         };
         (ClusterVersion(since), name)
     }

@@ -22,8 +22,8 @@ use kiva_proto::metapb;
 
 use super::encode_region;
 
-/// Mode of a client, detected from the key that it looks up in the scheduler. Transactional clients
-/// encode every key, the empty one too.
+/// Likely mode of a client, by the key that it looks up in the scheduler. Transactional clients
+/// encode every key, the empty one too, but a raw key may look encoded.
 pub fn mode_of_key(key: &Bytes) -> KeyMode {
     if is_encoded(key) { KeyMode::Txn } else { KeyMode::Raw }
 }

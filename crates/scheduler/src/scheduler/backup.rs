@@ -70,6 +70,11 @@ impl Scheduler {
         self.shared.state().tool_records().clone()
     }
 
+    /// Returns true if one of them exists.
+    pub fn has_tool_record(&self, key: &[u8]) -> bool {
+        self.shared.state().tool_records().contains_key(key)
+    }
+
     /// Replaces a record of `kiva ctl` by the result of `update`, and returns that. Saves.
     pub async fn update_tool_record(
         &self,

@@ -54,6 +54,7 @@
 //!    It is removed if the region has no such peer and the `conf_ver` of the region is not behind
 //!    its own.
 
+mod client_mode;
 mod errors;
 mod gc;
 mod global_config;
@@ -290,8 +291,8 @@ impl Pd for SchedulerService {
     }
 
     async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> Served<BoxStream<TsoResponse>> {
-        let requests = request.into_inner();
-        Ok(Response::new(stream::timestamps(self.clone(), requests)))
+        let decodes = client_mode::decodes_boundaries(request.metadata().as_ref());
+        Ok(Response::new(stream::timestamps(self.clone(), request.into_inner(), decodes)))
     }
 
     async fn is_bootstrapped(
@@ -424,7 +425,7 @@ impl Pd for SchedulerService {
         let client_timeout = client_timeout(request.metadata().as_ref());
         let request = request.into_inner();
         self.check(&request.header)?;
-        let mode = mode_of_key(&request.region_key);
+        let mode = self.client_mode(mode_of_key(&request.region_key));
         self.region(
             mode,
             self.leader_streams.region_by_key(&request.region_key, client_timeout).await,
@@ -437,7 +438,7 @@ impl Pd for SchedulerService {
     ) -> Served<GetRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        let mode = mode_of_key(&request.region_key);
+        let mode = self.client_mode(mode_of_key(&request.region_key));
         self.region(mode, self.region_before(mode, &request.region_key))
     }
 
@@ -447,7 +448,7 @@ impl Pd for SchedulerService {
     ) -> Served<GetRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        self.region(KeyMode::Txn, self.scheduler.region_by_id(request.region_id))
+        self.region(self.client_mode(KeyMode::Txn), self.scheduler.region_by_id(request.region_id))
     }
 
     async fn query_region(
@@ -465,7 +466,7 @@ impl Pd for SchedulerService {
     ) -> Served<ScanRegionsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        let mode = mode_of_range(&request.start_key, &request.end_key);
+        let mode = self.client_mode(mode_of_range(&request.start_key, &request.end_key));
         let range = range_from_wire(request.start_key, request.end_key);
         let limit = limit_from_wire(request.limit);
         let found = if request.with_raw_regions {
@@ -495,7 +496,7 @@ impl Pd for SchedulerService {
         let mut regions: Vec<Region> = Vec::new();
         let mut last = None;
         for range in request.ranges {
-            let mode = mode_of_range(&range.start_key, &range.end_key);
+            let mode = self.client_mode(mode_of_range(&range.start_key, &range.end_key));
             let range = range_from_wire(range.start_key, range.end_key);
             let (header, found) = self.respond(self.regions_for(mode, range.clone(), left))?;
             let Some(found) = found else {

@@ -3,10 +3,11 @@
 #![expect(clippy::needless_update, reason = "some requests have no field that is left out")]
 
 use bytes::Bytes;
+use futures_util::stream;
 use kiva_base::{EncodedKey, Key};
 use kiva_proto::kvrpcpb::*;
 use kiva_proto::metapb::Region;
-use kiva_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, ScanRegionsRequest};
+use kiva_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, ScanRegionsRequest, TsoRequest};
 
 use crate::cluster::Cluster;
 use crate::requests::{self, TTL_MS};
@@ -318,6 +319,15 @@ async fn each_kind_of_client_can_read_its_boundaries() {
     };
     let between = Key::from("user:104").encode().0;
     let last = Key::from([0xff; 8].to_vec()).encode().0;
+
+    // Until a client takes a timestamp, a key that looks encoded is a raw one.
+    let region_key = Key::from("a").encode().0;
+    let request = GetRegionRequest { header: header.clone(), region_key, ..Default::default() };
+    let exact = scheduler.get_region(request).await.unwrap().into_inner().region.unwrap();
+    assert_eq!(exact.end_key, "user:1042");
+    let request = TsoRequest { header: header.clone(), count: 1, ..Default::default() };
+    let mut timestamps = scheduler.tso(stream::iter([request])).await.unwrap().into_inner();
+    timestamps.message().await.unwrap().expect("a timestamp");
 
     let mut find = async |key: Bytes| {
         let request =

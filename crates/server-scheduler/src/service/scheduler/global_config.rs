@@ -43,7 +43,7 @@ impl SchedulerService {
     /// an earlier cluster version, and an empty record marks this as done.
     async fn tool_record(&self, key: Bytes) -> Result<Option<Bytes>, Status> {
         let mut value = None;
-        if key == RESTORE_STATE && !self.scheduler.tool_records().contains_key(&key) {
+        if key == RESTORE_STATE && !self.scheduler.has_tool_record(&key) {
             let request = etcd::RangeRequest { key: key.clone(), ..Default::default() };
             let mut found = self.pairs().await?.range(&INTERNAL, request).await.map_err(status)?;
             value = Some(found.kvs.pop().unwrap_or_default().value);

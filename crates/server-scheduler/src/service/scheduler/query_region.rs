@@ -44,7 +44,7 @@ pub(super) async fn answer(
     let Some(by_key) = by_key else {
         return Ok(QueryRegionResponse { header, ..Default::default() });
     };
-    let mode = mode_of(&keys, &prev_keys);
+    let mode = service.client_mode(mode_of(&keys, &prev_keys));
     let known = |found: RegionLookup| found.ok().flatten();
     let before: Vec<_> =
         prev_keys.iter().map(|key| known(service.region_before(mode, key))).collect();

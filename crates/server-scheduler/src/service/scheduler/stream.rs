@@ -29,17 +29,28 @@ use crate::limits::{DRAINED_REQUESTS_MAX, TIMESTAMP_REQUESTS_BATCHED_MAX};
 pub(super) fn timestamps(
     service: SchedulerService,
     requests: Streaming<TsoRequest>,
+    decodes_boundaries: bool,
 ) -> BoxStream<TsoResponse> {
     let incoming = RequestStream::new(requests, service.shutdown.clone());
-    let state = (service, incoming, VecDeque::new());
-    Box::pin(stream::try_unfold(state, |(service, mut incoming, mut responses)| async move {
-        if responses.is_empty()
-            && let Some(request) = incoming.next().await?
-        {
-            answer(&service, request, &mut incoming, &mut responses).await?;
-        }
-        Ok(responses.pop_front().map(|response| (response, (service, incoming, responses))))
-    }))
+    let state = (service, incoming, VecDeque::new(), decodes_boundaries);
+    Box::pin(stream::try_unfold(
+        state,
+        |(service, mut incoming, mut responses, notes)| async move {
+            if responses.is_empty()
+                && let Some(request) = incoming.next().await?
+            {
+                // Not before its first request: a raw client opens this stream too.
+                if notes {
+                    service.check(&request.header)?;
+                    service.note_decoding_client().await.map_err(ends_stream)?;
+                }
+                answer(&service, request, &mut incoming, &mut responses).await?;
+            }
+            Ok(responses
+                .pop_front()
+                .map(|response| (response, (service, incoming, responses, false))))
+        },
+    ))
 }
 
 /// Answers requests one after another, in order.

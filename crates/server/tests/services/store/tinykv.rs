@@ -273,6 +273,9 @@ async fn the_scheduler_finds_regions_with_encoded_boundaries() {
         while cluster.context_of(key).await.region_id != id {}
     }
     let encoded = |key: &'static str| Key::from(key).encode().0;
+    let request = pdpb::TsoRequest { header: header.clone(), count: 1, ..Default::default() };
+    let mut timestamps = scheduler.tso(stream::iter([request])).await.unwrap().into_inner();
+    timestamps.message().await.unwrap().expect("a timestamp");
 
     let region_key = encoded("z");
     let request =
