@@ -7,12 +7,14 @@
 //! Both requests may be repeated. After an error the region stays prepared, with a part of its keys
 //! restored, and the repetition does the rest.
 
+use bytes::Bytes;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{KeyError, LockKind};
 use kiva_base::{Feature, Key, KeyRange, LockInfo, Region, RegionError, Timestamp};
 use kiva_raftstore::flashback::FlashbackStep;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::router::Replica;
+use kiva_txn::limits::PAGE_BYTES_MAX;
 use kiva_txn::limits::RESOLVE_LOCKS_MAX;
 use kiva_txn::{
     FindOldValues, LockToResolve, OldValues, Resolve, ScanLock, TxnDecision, WriteVersions,
@@ -168,7 +170,12 @@ impl Executor {
         let mut remaining = self.txn_range(&request.start, &request.end);
         while let Some(range) = remaining {
             let found = self.read(ctx, FindOldValues { range, version, start_ts }).await?;
-            self.write(ctx, WriteVersions { start_ts, commit_ts, pairs: found.pairs }).await?;
+            // The value that ends a page may need a whole log entry.
+            let is_small = |it: &Option<Bytes>| it.as_ref().map_or(0, Bytes::len) < PAGE_BYTES_MAX;
+            for pairs in found.pairs.chunk_by(|_, (_, value)| is_small(value)) {
+                let pairs = pairs.to_vec();
+                self.write(ctx, WriteVersions { start_ts, commit_ts, pairs }).await?;
+            }
             remaining = found.remaining;
         }
         Ok(())

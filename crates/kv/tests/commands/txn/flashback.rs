@@ -97,6 +97,19 @@ fn a_flashback_is_journaled_only_if_it_removes_locks() {
 }
 
 #[test]
+fn the_largest_value_comes_back_after_others_of_its_page() {
+    let mut store = Store::new();
+    let [long, largest] = [100_000, kiva_kv::limits::VALUE_SIZE_MAX].map(|size| "v".repeat(size));
+    set(&store, 10, &[("c", Some(&long))]);
+    set(&store, 12, &[("d", Some(&largest))]);
+    set(&store, 30, &[("c", None), ("d", None)]);
+    prepare(&mut store, &request()).unwrap();
+    finish(&mut store, &request()).unwrap();
+    assert!(get(&store, "c", 70) == Ok(Some(long.into())));
+    assert!(get(&store, "d", 70) == Ok(Some(largest.into())));
+}
+
+#[test]
 fn a_salvage_is_journaled_as_a_deletion_of_its_region() {
     let store = Store::new();
     let loss = store.executor.find_loss(store.router.regions()[0].region.id).unwrap();
