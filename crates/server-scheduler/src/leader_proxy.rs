@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, to_bytes};
-use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use axum::http::header::{
+    CONNECTION, CONTENT_TYPE, HOST, TE, TRANSFER_ENCODING, UPGRADE, USER_AGENT,
+};
 use axum::http::{Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
@@ -38,6 +40,9 @@ use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, MISDIRECTED_WAIT};
 
 /// Path of the standard health service, which every member also serves.
 const HEALTH: &str = "/grpc.health.v1.Health/";
+
+/// User agent of a forwarded call that had none. The channel would otherwise name its library.
+pub(crate) const NO_AGENT: &str = "kiva-none";
 
 /// Header of the response to a forwarded call that has reached a follower, and was not executed.
 const MISDIRECTED: &str = "kiva-misdirected";
@@ -214,6 +219,7 @@ async fn forward(channel: Channel, request: Request<Body>) -> Option<Response<Bo
             headers.remove(name);
         }
     }
+    headers.entry(USER_AGENT).or_insert(axum::http::HeaderValue::from_static(NO_AGENT));
     mark_forwarded(&mut request);
     let answer = match channel.oneshot(request).await {
         Ok(answer) => answer,

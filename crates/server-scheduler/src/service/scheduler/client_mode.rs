@@ -12,25 +12,26 @@ use kiva_scheduler::Error;
 use kiva_server_rpc::grpc::STORE_AGENT;
 
 use super::SchedulerService;
+use crate::leader_proxy::NO_AGENT;
 
 /// Record that exists once such a client has taken a timestamp.
 const DECODING_CLIENTS: &[u8] = b"/kiva/clients/decode-boundaries";
 
 /// Returns true if the sender of a call may decode boundaries. Kiva's client sends no user agent.
 pub(super) fn decodes_boundaries(headers: &HeaderMap) -> bool {
-    headers.get(USER_AGENT).is_some_and(|it| !it.as_bytes().starts_with(STORE_AGENT.as_bytes()))
+    let Some(agent) = headers.get(USER_AGENT) else { return false };
+    ![STORE_AGENT, NO_AGENT].iter().any(|own| agent.as_bytes().starts_with(own.as_bytes()))
 }
 
 impl SchedulerService {
-    /// Records that such a client takes timestamps.
-    pub(super) async fn note_decoding_client(&self) -> Result<(), Error> {
-        if self.scheduler.cluster_version().allows(Feature::ToolRecords)
-            && !self.scheduler.has_tool_record(DECODING_CLIENTS)
-        {
+    /// Records that such a client takes timestamps. Returns false if the cluster is too old for that.
+    pub(super) async fn note_decoding_client(&self) -> Result<bool, Error> {
+        let can_record = self.scheduler.cluster_version().allows(Feature::ToolRecords);
+        if can_record && !self.scheduler.has_tool_record(DECODING_CLIENTS) {
             let present = |_| Some(Bytes::from_static(b"true"));
             self.scheduler.update_tool_record(DECODING_CLIENTS.into(), present).await?;
         }
-        Ok(())
+        Ok(can_record)
     }
 
     /// Returns the mode for a lookup whose keys suggest `guessed`.

@@ -33,24 +33,20 @@ pub(super) fn timestamps(
 ) -> BoxStream<TsoResponse> {
     let incoming = RequestStream::new(requests, service.shutdown.clone());
     let state = (service, incoming, VecDeque::new(), decodes_boundaries);
-    Box::pin(stream::try_unfold(
-        state,
-        |(service, mut incoming, mut responses, notes)| async move {
-            if responses.is_empty()
-                && let Some(request) = incoming.next().await?
-            {
-                // Not before its first request: a raw client opens this stream too.
-                if notes {
-                    service.check(&request.header)?;
-                    service.note_decoding_client().await.map_err(ends_stream)?;
-                }
-                answer(&service, request, &mut incoming, &mut responses).await?;
+    Box::pin(stream::try_unfold(state, |state| async move {
+        let (service, mut incoming, mut responses, mut must_note) = state;
+        if responses.is_empty()
+            && let Some(request) = incoming.next().await?
+        {
+            // Not before its first request: a raw client opens this stream too.
+            if must_note {
+                service.check(&request.header)?;
+                must_note = !service.note_decoding_client().await.map_err(ends_stream)?;
             }
-            Ok(responses
-                .pop_front()
-                .map(|response| (response, (service, incoming, responses, false))))
-        },
-    ))
+            answer(&service, request, &mut incoming, &mut responses).await?;
+        }
+        Ok(responses.pop_front().map(|it| (it, (service, incoming, responses, must_note))))
+    }))
 }
 
 /// Answers requests one after another, in order.
