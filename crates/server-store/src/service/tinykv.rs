@@ -138,7 +138,6 @@ fn scan_request(request: RawScanRequest) -> kvrpcpb::RawScanRequest {
     kvrpcpb::RawScanRequest { context, start_key, limit, cf, ..Default::default() }
 }
 
-/// Converts raw pairs. TiKV's response has a refusal in a pair, TinyKV's in a field of its own.
 fn scan_response(response: kvrpcpb::RawScanResponse) -> RawScanResponse {
     let kvrpcpb::RawScanResponse { region_error, kvs } = response;
     RawScanResponse { region_error, error: String::new(), kvs }

@@ -443,7 +443,7 @@ macro_rules! commands {
                         let refusal = response_from_status(status);
                         return Box::pin(ready((id, Some(Reply::$command(refusal)))));
                     }
-                    let client = methods.client(&request.context);
+                    let client = methods.client(&request.context).on_batch_stream();
                     if let Err(reason) = permissions::check(caller, &request) {
                         let refusal = refusal(client, reason).unwrap_or_else(response_from_status);
                         return Box::pin(ready((id, Some(Reply::$command(refusal)))));
@@ -489,8 +489,9 @@ macro_rules! commands {
         fn refuse(command: &Command, error: Error) -> Option<Reply> {
             match command {
                 $($(Command::$command(_) => {
-                    // The context was skipped too. This form is an error for every client.
-                    to_response(ClientKind::Go, Err(error)).ok().map(Reply::$command)
+                    // Its context was skipped too.
+                    let client = ClientKind::Unknown.on_batch_stream();
+                    to_response(client, Err(error)).ok().map(Reply::$command)
                 })?)*
                 _ => None,
             }

@@ -102,6 +102,11 @@ impl ClientKind {
         self == Self::Python
     }
 
+    /// Returns the client whose form of errors it gets on a batch stream, which has no status.
+    pub(super) fn on_batch_stream(self) -> Self {
+        if self == Self::Kiva { self } else { Self::Go }
+    }
+
     /// Logs the first request of each kind, so that an operator can see how clients are treated.
     pub(super) fn log_once(self) {
         let is_logged = &IS_LOGGED[self as usize];
