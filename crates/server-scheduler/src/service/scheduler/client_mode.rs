@@ -1,7 +1,7 @@
 //! Choice of the form of [region boundaries](kiva_api::wire::boundaries) for a lookup.
 //!
-//! A lookup has only a key, and a raw key may look encoded. So boundaries are rounded only once
-//! a client that needs it has appeared. Each such client takes a timestamp before it looks up a key.
+//! A lookup has only a key, and a raw key may look encoded. So boundaries are rounded only once a
+//! client that needs it has appeared. Each such client takes a timestamp before its first lookup.
 
 use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
@@ -24,7 +24,7 @@ pub(super) fn decodes_boundaries(headers: &HeaderMap) -> bool {
 }
 
 impl SchedulerService {
-    /// Records that such a client takes timestamps. Returns false if the cluster is too old for that.
+    /// Records that such a client takes timestamps. Returns false if the cluster is too old.
     pub(super) async fn note_decoding_client(&self) -> Result<bool, Error> {
         let can_record = self.scheduler.cluster_version().allows(Feature::ToolRecords);
         if can_record && !self.scheduler.has_tool_record(DECODING_CLIENTS) {

@@ -1,4 +1,4 @@
-//! Keys of which no replica has a good copy. The damage stays, and the tools must name exactly them.
+//! Keys of which no replica has a good copy. The damage stays, and the tools must name just them.
 //!
 //! The administrator writes keys of its own for this, since the workload must lose none.
 
@@ -30,7 +30,7 @@ fn value(number: u8) -> Bytes {
 }
 
 impl Administrator {
-    /// Files are damaged on all stores, until some keys are lost everywhere and others only on some.
+    /// Files are damaged on all stores, until some keys are lost everywhere, and others on some.
     pub(super) async fn lost_keys(&mut self) {
         self.begin("keys without a good copy", &self.hosts);
         self.write_victims().await;
@@ -158,7 +158,7 @@ impl SimCluster {
         behind.map_or(Ok(()), |peer| Err(format!("{peer:?} lacks the last victim")))
     }
 
-    /// Asks the leaders of the victims what a salvage would give up. Fails while one has to wait for
+    /// Asks the leaders of the victims what a salvage would give up. Fails while one waits for
     /// another replica, unless only `--force` can end that.
     fn losses(&self) -> Result<Vec<(Executor, RegionLoss)>, String> {
         let ask = |region: &Region| {
