@@ -16,9 +16,16 @@ start_cluster 1 3
 write_data
 ctl raw put obsolete value
 
+# Fails if the stores prepare their next log segments between the two commands.
+fill_disk() {
+    local free_mib
+    free_mib="$(df --output=avail -B1M "$dir/disk" | tail -1)"
+    fallocate --length "$((free_mib - 150))M" "$dir/disk/ballast"
+}
+
 step "Fill the disk, except for 150 MiB"
+wait_for "ballast" fill_disk
 start_clock
-fallocate --length "$(($(df --output=avail -B1M "$dir/disk" | tail -1) - 150))M" "$dir/disk/ballast"
 for n in 1 2 3; do
     wait_for "metric" has_metric "$(status_address "$n")" '^kiva_disk_full 1'
 done
