@@ -78,6 +78,8 @@ pub(super) struct InvariantChecker {
     failure: Option<String>,
     /// Number of successful comparisons between two replicas.
     pub(super) comparisons: u64,
+    /// True once an administrator has given up keys.
+    pub(super) has_salvaged_keys: bool,
     /// Largest lead over the true time that any clock has had, in milliseconds.
     pub(super) clock_lead_ms: u64,
     /// Filter for data that may be missing on some replicas.
@@ -396,12 +398,19 @@ impl InvariantChecker {
             }
             // The target of a merge may already own the keys of the source.
             if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL)
+                && !self.may_cache_salvaged_keys(engine, &record.region.range)
                 // A damaged replica has to be whole only in the end.
                 && let Ok(data) = self.data_hash(&*view, &record.region.range, &destroyed)
             {
                 self.compare(store, region, state.applied.index, data);
             }
         }
+    }
+
+    /// Returns true for a replica that has yet to follow a salvage. Until its patch it may read the
+    /// keys from its cache.
+    fn may_cache_salvaged_keys(&self, engine: &dyn Engine, range: &KeyRange) -> bool {
+        self.has_salvaged_keys && engine.lost_ranges().iter().any(|it| it.range.overlaps(range))
     }
 
     fn destroyed_keys(&self) -> Vec<EncodedKey> {

@@ -89,6 +89,7 @@ impl Administrator {
 
     /// Does what `kiva ctl region salvage` does, until nothing is listed.
     async fn salvage_victims(&mut self) {
+        self.with(|it| it.invariants.has_salvaged_keys = true).await;
         loop {
             let losses = self.expect(REPAIR_TIME_MAX, |it| it.losses()).await;
             let Some((executor, loss)) = losses.into_iter().find(|(_, it)| !it.lost.is_empty())
