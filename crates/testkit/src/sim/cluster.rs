@@ -244,6 +244,7 @@ impl SimCluster {
                 cluster.hosts(),
                 sim.rng.stream("administrator"),
                 cluster.config.only_incident,
+                cluster.config.tree.is_some(),
             );
             sim.executor.start(SCHEDULER, "administrator", work);
         } else {

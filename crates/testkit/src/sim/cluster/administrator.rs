@@ -56,13 +56,13 @@ pub(super) async fn run(
     hosts: Vec<Host>,
     rng: SimRng,
     only_incident: Option<Incident>,
+    has_files: bool,
 ) {
     let mut this = Administrator { ports, hosts, rng };
     this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
     for election_timeout_ms in ["0", "1200"].into_iter().cycle() {
         this.set("election-timeout-ms", election_timeout_ms.to_owned()).await;
         this.rng.shuffle(&mut this.hosts);
-        let has_files = this.with(|it| it.config.tree.is_some()).await;
         match this.rng.index(if has_files { 13 } else { 11 }) {
             _ if only_incident == Some(Incident::DeposedLeader) => this.deposed_leader().await,
             _ if only_incident == Some(Incident::BadLogEnds) => {
