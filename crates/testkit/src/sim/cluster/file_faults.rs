@@ -6,6 +6,7 @@
 //! administrator, who can give keys up, also [loses some of its own](SimCluster::lose_keys).
 
 use kiva_base::{KeyRange, Peer, PeerRole, RangeSet, Region, StoreId, Timestamp};
+use kiva_engine::tree::TreeStep;
 use kiva_engine::{Cf, Engine};
 use kiva_raftstore::meta::{ApplyState, load_regions};
 use kiva_raftstore::options::Options;
@@ -13,6 +14,7 @@ use kiva_raftstore::recovery::ReplicaState;
 use kiva_raftstore::repair::widen;
 
 use super::SimCluster;
+use super::engine::SimEngine;
 use super::machine::Machine;
 use super::tree_disk::FileDamage;
 use crate::sim::SimContext;
@@ -114,6 +116,10 @@ impl SimCluster {
             let lost = self.raw_keys_without_copy();
             if !lost.is_empty() {
                 self.scrub_all();
+                // The tools know what a store has recorded, which a thread does at once.
+                for tree in engines.iter().filter_map(SimEngine::tree) {
+                    tree.step(TreeStep::ServeReports).expect("records the damage");
+                }
                 return lost;
             }
         }
